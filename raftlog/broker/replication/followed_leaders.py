@@ -26,6 +26,7 @@ class FollowedLeaders:
         environment: Environment,
         settings: Settings,
         hosted: HostedPartitions,
+        login: PeerLogin,
         throttle: Throttle,
         aside: SetAside,
         on_storage_error: Callable[[Partition, Exception], object],
@@ -34,7 +35,7 @@ class FollowedLeaders:
         self._environment = environment
         self._settings = settings
         self._hosted = hosted
-        self.login = PeerLogin(settings, settings.inter_broker_listener_name)
+        self._login = login
         self._throttle = throttle
         self.aside = aside
         self._on_storage_error = on_storage_error
@@ -88,7 +89,7 @@ class FollowedLeaders:
         fetcher = self._fetchers.get(following.leader)
         if fetcher is None:
             fetcher = LeaderFetcher(
-                self._environment, self._settings, self._hosted, following.leader, self.login, self._throttle, self.aside, self._on_storage_error
+                self._environment, self._settings, self._hosted, following.leader, self._login, self._throttle, self.aside, self._on_storage_error
             )
             self._fetchers[following.leader] = fetcher
         fetcher.add(partition, following.leader_epoch)

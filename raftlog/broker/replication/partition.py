@@ -99,6 +99,7 @@ class Partition:
         "following",
         "gathered",
         "intake",
+        "is_being_added",
         "is_throttled_follower",
         "is_throttled_leader",
         "leading",
@@ -137,6 +138,7 @@ class Partition:
         self.leading: LeaderState | None = None
         self.following: FollowerState | None = FollowerState(leader=-1, leader_epoch=NO_LEADER_EPOCH, partition_epoch=-1, high_watermark=mark)
         self.elections = NO_ELECTIONS
+        self.is_being_added = False
         self.agreed_epoch = NO_LEADER_EPOCH  # The last leader epoch whose leader is known to have had all records of this log.
         self.divergence: tuple[LeaderEpoch, str] | None = None  # Since when, and why, records are still to be set aside.
         self._nothing = Fetched(OK)
@@ -210,6 +212,7 @@ class Partition:
         if image.leader_epoch < role.leader_epoch:
             return Change.NOTHING
         self.elections = image.elections
+        self.is_being_added = node_id in image.adding
         if node_id in image.isr or self.log.log_start_offset == self.log.log_end_offset:
             self.agreed_epoch = image.leader_epoch
         if image.leader_epoch == role.leader_epoch:

@@ -44,6 +44,7 @@ from raftlog.ids import (
     TopicName,
     TopicPartition,
 )
+from raftlog.network.peer_login import PeerLogin
 from raftlog.protocol.batches import BatchHeader
 from raftlog.protocol.control_records import encode_end_marker
 from raftlog.protocol.log_ends import DEBUGGING_REPLICA
@@ -95,9 +96,9 @@ class ReplicaManager:
             self._hosted, self._clock, self._isr_changes, self._throttles.leading, self.storage_failed, selector=settings.replica_selector_class
         )
         self._requests = FetchRequests(environment, self._fetch_service, slots_max=settings.max_incremental_fetch_session_cache_slots)
-        self.aside = SetAside(environment, logs, self._hosted, lambda: self._settings)
-        self._leaders = FollowedLeaders(environment, settings, self._hosted, self._throttles.following, self.aside, self.storage_failed)
-        self.login = self._leaders.login  # The login for connections to leaders.
+        self.login = PeerLogin(settings, settings.inter_broker_listener_name)  # The login for connections to leaders.
+        self.aside = SetAside(environment, logs, self._hosted, lambda: self._settings, self.login)
+        self._leaders = FollowedLeaders(environment, settings, self._hosted, self.login, self._throttles.following, self.aside, self.storage_failed)
         self._syncs = DiskSyncs(self._synced, self.storage_failed)
         self.reports = LogReports(controller, logs, self._hosted)
         self._roles = ReplicaRoles(

@@ -13,6 +13,7 @@ from typing import Final, NamedTuple
 
 from raftlog.background import OccasionalWork
 from raftlog.broker.replication.hosted import HostedPartitions
+from raftlog.broker.replication.leader_copies import LogEnd, held_by_leader
 from raftlog.broker.replication.partition import Partition
 from raftlog.config.node import Settings
 from raftlog.config.topic import TopicConfig
@@ -20,7 +21,8 @@ from raftlog.core.metadata.image import MetadataImage
 from raftlog.core.replication.keeping import reason_at_removal, reason_at_restart, reason_at_truncation
 from raftlog.environment import Environment
 from raftlog.errors import StorageError
-from raftlog.ids import NO_LEADER_EPOCH, NO_NODE, NO_UUID, DirectoryId, LeaderEpoch, Offset, TopicId, TopicPartition, format_uuid
+from raftlog.ids import NO_LEADER_EPOCH, NO_NODE, NO_UUID, DirectoryId, LeaderEpoch, Offset, TopicId, TopicPartition, format_uuid, parse_uuid
+from raftlog.network.peer_login import PeerLogin
 from raftlog.protocol.aside_report import AsideReport, Kept, Waiting
 from raftlog.storage import aside
 from raftlog.storage.aside import Aside
@@ -43,13 +45,17 @@ class Entry(NamedTuple):
 class SetAside(OccasionalWork):
     """The records that this broker has set aside. Its background work brings renamed logs to disk and describes them."""
 
-    def __init__(self, environment: Environment, logs: LogManager, hosted: HostedPartitions, settings: Callable[[], Settings]) -> None:
+    def __init__(
+        self, environment: Environment, logs: LogManager, hosted: HostedPartitions, settings: Callable[[], Settings], login: PeerLogin
+    ) -> None:
         super().__init__(self._complete_all, "describing records that were set aside")
         self._environment = environment
         self._files = environment.files
         self._logs = logs
         self._hosted = hosted
         self._settings = settings
+        self._login = login
+        self._cancelled: dict[str, tuple[LogEnd, Aside]] = {}  # Copies of cancelled moves. They are deleted if the leader has their records.
         self._known: dict[str, Aside] = {}
         self._incomplete: dict[str, Aside] = {}
         self._unfinished_search = True
@@ -152,8 +158,20 @@ class SetAside(OccasionalWork):
         """Delete the log of a replica that this broker no longer hosts, or set it aside."""
         epoch, reason = partition.divergence or (NO_LEADER_EPOCH, None)
         is_due = partition.agreed_epoch <= epoch and partition.topic_id not in self._hosted.image.deletions
-        if not self._keep_unassigned(partition.log, partition.agreed_epoch, reason if is_due else None):
+        if not self._keep_unassigned(partition.log, partition.agreed_epoch, reason if is_due else None) and not self._hold_cancelled(partition):
             self._logs.delete(partition.name)
+
+    def _hold_cancelled(self, partition: Partition) -> bool:
+        """Keep the copy of a cancelled move until the only replica shows that it has the records. It may be dead, and not fenced yet."""
+        log, image, directory = partition.log, self._hosted.image, self._logs.directory_of(partition.name)
+        state = None if partition.topic_id in image.deletions else image.partition(partition.name)
+        if not partition.is_being_added or state is None or len(state.isr) > 1 or directory is None or _is_empty(log):
+            return False
+        end = LogEnd(partition.name, _last_epoch(log), log.log_end_offset)
+        if renamed := self._rename(directory, log, "the move of this replica was cancelled, and the only other one did not confirm that it has them"):
+            self._cancelled[renamed[0]] = (end, renamed[1])
+            self.wake()
+        return True
 
     def remove_stray(self, log: Log) -> None:
         """Take a log out of use that the metadata does not assign to this broker at its start. Its files stay in any case."""
@@ -212,6 +230,10 @@ class SetAside(OccasionalWork):
 
     def keep_whole(self, directory: LogDirectory, log: Log, reason: str) -> None:
         """Set a whole log aside. This only renames it, so it needs no room."""
+        if renamed := self._rename(directory, log, reason):
+            self._announce(*renamed)
+
+    def _rename(self, directory: LogDirectory, log: Log, reason: str) -> tuple[str, Aside] | None:
         now_ms = self._environment.clock.wall_ms()
         found = aside.describe(log, start_offset=log.log_start_offset, size_bytes=log.segments.size_bytes, reason=reason, now_ms=now_ms)
         path = aside.path_for(log, self._environment.random.randbytes(16))
@@ -219,7 +241,10 @@ class SetAside(OccasionalWork):
             directory.keep_as(log, path)
         except StorageError as error:
             directory.fail(error)
-            return
+            return None
+        return path, found
+
+    def _announce(self, path: str, found: Aside) -> None:
         self._incomplete[path] = found
         self._report(path, found)
         self.wake()
@@ -247,12 +272,38 @@ class SetAside(OccasionalWork):
         if self._unfinished_search:
             await self._search()
             self._unfinished_search = False
-        while self._incomplete:
+        while self._incomplete or self._cancelled:
+            if not self._incomplete:
+                await self._judge_cancelled()
+                continue
             path, found = self._incomplete.popitem()
             try:
                 await aside.complete(self._files, path, found)
             except StorageError as error:
                 logger.warning("the records in %s get their description at the next start: %s", path, error)
+
+    async def _judge_cancelled(self) -> None:
+        """Ask one leader about the copies of cancelled moves."""
+        addresses = {path: self._leader_address(end.name) for path, (end, _) in self._cancelled.items()}
+        address = next(iter(addresses.values()))
+        copies = {path: self._cancelled[path] for path in addresses if addresses[path] == address}
+        ends = [end for end, _ in copies.values()]
+        held = await held_by_leader(self._environment.network, self._login, address, ends, own_id=self._hosted.node_id) if address else set()
+        for path, (end, found) in copies.items():
+            del self._cancelled[path]
+            if end not in held and parse_uuid(found.topic_id) not in self._hosted.image.deletions:
+                self._announce(path, found)
+                continue
+            try:
+                await aside.remove(self._files, path)
+            except StorageError as error:
+                logger.warning("%s stays on disk until the next start: %s", path, error)
+
+    def _leader_address(self, name: TopicPartition) -> tuple[str, int] | None:
+        state = self._hosted.image.partition(name)
+        broker = None if state is None else self._hosted.image.brokers.get(state.leader)
+        endpoint = None if broker is None else broker.endpoints.get(self._settings().inter_broker_listener_name)
+        return None if endpoint is None else (endpoint.host, endpoint.port)
 
     async def _search(self) -> None:
         for directory in self._logs.online:
@@ -262,7 +313,7 @@ class SetAside(OccasionalWork):
                 directory.fail(error)
                 continue
             for path in paths:
-                if path not in self._known:
+                if path not in self._known and path not in self._cancelled:
                     self._adopt(path)
                 await asyncio.sleep(0)
 

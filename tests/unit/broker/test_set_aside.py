@@ -170,6 +170,23 @@ def test_a_replica_that_is_moved_away_keeps_the_only_copy(tmp_path: pathlib.Path
     run(tmp_path, story)
 
 
+@pytest.mark.parametrize("leader", ["runs", "is dead", "has lost its log"])
+def test_a_cancelled_move_deletes_its_copy_only_if_the_single_replica_has_the_records(tmp_path: pathlib.Path, leader: str) -> None:
+    async def story(controller: Controller, one: Broker, two: Broker) -> None:
+        controller.change(0, leader=1, isr=(1,), replicas=(2, 1), adding_replicas=(2,), removing_replicas=(1,))
+        if leader != "runs":
+            await one.kill()
+        if leader == "has lost its log":
+            shutil.rmtree(tmp_path / "broker-1")
+            await Broker(tmp_path, 1, controller).join(epoch=21)
+        controller.change(0, isr=(1,), replicas=(1,), adding_replicas=(), removing_replicas=())
+        await two.manager.aside.settled()
+        assert two.log() is None and kept(tmp_path) == ([] if leader == "runs" else ["a"])
+        assert len(two.manager.aside.report().kept) == count(tmp_path, "*/*/aside.json") == (leader != "runs")
+
+    run(tmp_path, story)
+
+
 def test_a_replica_that_has_caught_up_after_an_unclean_election_is_deleted_when_it_moves(tmp_path: pathlib.Path) -> None:
     async def story(controller: Controller, one: Broker, _two: Broker) -> None:
         elect_uncleanly(controller)
