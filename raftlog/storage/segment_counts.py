@@ -41,5 +41,11 @@ def lacks_segments(log: Log, mark: int, *, recovery_point: Offset, names: Iterab
         return False
     missing = count - _count(log, first_offset, recovery_point) - deleted
     if log.log_end_offset < recovery_point:  # Its end is gone, too. That explains one segment, or any number after a crash during a truncation.
-        return (not deleted and log.segments.bases[0] > first_offset) or (names is None and missing > 1)
+        lacks_first = not deleted and log.segments.bases[0] > first_offset
+        return lacks_first or (names is None and missing > 1) or (missing > 0 and _has_gap(log, first_offset))
     return missing > 0
+
+
+def _has_gap(log: Log, first_offset: Offset) -> bool:
+    """True if a segment ends before the next one begins. This reads the end of each segment."""
+    return any(segment.locate_end(end)[1] < end for segment, end in log.segments.rolled() if end > first_offset)

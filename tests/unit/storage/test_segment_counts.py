@@ -7,6 +7,7 @@ import pytest
 from test_manager import CLUSTER, NAME, fill, manager_in
 
 from raftlog.ids import NO_BROKER_EPOCH
+from raftlog.storage.checkpoints import CLEAN_SHUTDOWN
 from raftlog.storage.segment_counts import lacks_segments, mark_of
 
 
@@ -14,7 +15,7 @@ def log_with(*bases, start=0, end=50):
     return SimpleNamespace(
         log_start_offset=start,
         log_end_offset=end,
-        segments=SimpleNamespace(bases=bases, size_bytes=1, count_below=lambda offset: bisect_left(bases, offset)),
+        segments=SimpleNamespace(bases=bases, size_bytes=1, count_below=lambda offset: bisect_left(bases, offset), rolled=list),
     )
 
 
@@ -57,6 +58,28 @@ def test_a_start_without_a_registration_does_not_forget_a_hole(tmp_path, damage)
     assert run(start_and_stop(7)) == set()
     damage(sorted((tmp_path / str(NAME)).glob("*.log"))[1])
     assert [run(start_and_stop(NO_BROKER_EPOCH)) for _ in range(2)] == [{NAME}, {NAME}]
+
+
+@pytest.mark.parametrize("is_clean", [False, True])
+@pytest.mark.parametrize("has_hole", [False, True])
+def test_a_lost_end_does_not_hide_a_hole(tmp_path, is_clean, has_hole):
+    async def main():
+        manager = manager_in(tmp_path)
+        await manager.open(CLUSTER, 1)
+        await fill(manager)
+        await manager.close(broker_epoch=NO_BROKER_EPOCH)
+        segments = sorted((tmp_path / str(NAME)).glob("*.log"))
+        segments[-1].write_bytes(segments[-1].read_bytes()[:-1])
+        if has_hole:
+            segments[1].unlink()
+        if not is_clean:
+            (tmp_path / CLEAN_SHUTDOWN).unlink()
+        manager = manager_in(tmp_path)
+        await manager.open(CLUSTER, 1)
+        assert manager.directories[0].shortened == [NAME] and bool(manager.directories[0].holed) == has_hole
+        await manager.close(broker_epoch=NO_BROKER_EPOCH)
+
+    run(main())
 
 
 @pytest.mark.parametrize(("log", "lacks"), [(log_with(30, 40), False), (log_with(10, 20, 40), True)])
