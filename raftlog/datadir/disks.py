@@ -31,7 +31,7 @@ class Loss(NamedTuple):
 def losses(directories: Sequence[str], settings: Settings | None) -> Iterator[Loss]:
     """Yield the disks and logs that are gone from a node with these log directories. `settings` is None if they are not known."""
     files = OsFiles()
-    blanks = inventory.unexpected_blanks(files, list(directories))
+    blanks = inventory.unexpected_blanks(files, list(directories), now_ms=time.time_ns() // 1_000_000)
     for path in blanks:
         text = f"the log directory {path} is {'empty' if files.exists(path) else 'missing'}"
         yield Loss(text, "The node does not start without it. Mount its disk.", inventory.accept_command(path), path)

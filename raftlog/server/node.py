@@ -113,9 +113,11 @@ class Node:
         self.cluster_id = self._identify()
         logger.info("node %d of cluster %s starts, with its data in %s", settings.node_id, self.cluster_id, ", ".join(settings.log_dirs))
         if settings.is_controller:
-            inventory.check_metadata_log(environment.files, settings)
+            inventory.check_metadata_log(environment.files, settings, now_ms=environment.clock.wall_ms())
         self.logs = LogManager(environment, settings)
         await self.logs.open(self.cluster_id, settings.node_id)
+        if settings.is_controller:
+            inventory.use_acceptance(environment.files, settings)
         if settings.is_broker:
             self.broker = BrokerRole(
                 settings,
@@ -231,11 +233,11 @@ class Node:
         `LogManager.open` decides about empty directories beside a prepared one. But a controller without its metadata log would have forgotten
         its votes, so that directory must be accepted even if the node has never run.
         """
-        settings, wanted = self.settings, self._wanted_cluster_id
+        settings, wanted, now_ms = self.settings, self._wanted_cluster_id, self._environment.clock.wall_ms()
         found = {directory: cluster_id for directory in settings.log_dirs if (cluster_id := self._cluster_id_in(directory)) is not None}
         needed = settings.metadata_directory
         if not found and wanted is None:
-            wanted = inventory.accepted_cluster_id(self._environment.files, settings.data_directory, now_ms=self._environment.clock.wall_ms())
+            wanted = inventory.accepted_cluster_id(self._environment.files, settings.data_directory, now_ms=now_ms)
         if not found and wanted is None:
             accept = inventory.accept_command(settings.data_directory, "--cluster-id", "CLUSTER_ID")
             raise StorageError(
@@ -243,7 +245,7 @@ class Node:
                 f"If the disk is lost, run this with the id that `raftlog cluster describe` shows: {accept}"
             )
         is_blank = found and settings.is_controller and needed in settings.log_dirs and needed not in found
-        if is_blank and not inventory.may_format(self._environment.files, needed, settings.log_dirs):
+        if is_blank and not inventory.may_format(self._environment.files, needed, settings.log_dirs, now_ms=now_ms):
             raise StorageError(inventory.blank_problem(needed))
         for directory, cluster_id in found.items():
             if wanted is not None and cluster_id != wanted:

@@ -24,7 +24,8 @@ INVENTORY: Final = "raftlog-directory.json"
 ACCEPTANCE: Final = "raftlog-accept"
 VERSION: Final = 1
 STARTS_MAX: Final = 32
-ACCEPTED_MS_MAX: Final = 3_600_000  # For a node that has lost all its directories.
+ACCEPTED_MS_MAX: Final = 3_600_000  # If no inventory shows whether the node has started since.
+CLOCK_ERROR_MS: Final = 60_000  # The times of files on a network drive come from another clock.
 
 
 class DamagedInventory(StorageError):
@@ -101,28 +102,33 @@ def is_accepted(files: Files, directory: str) -> bool:
 def accepted_cluster_id(files: Files, directory: str, *, now_ms: int) -> str | None:
     """Return the cluster id of a recent acceptance. An old one may have been hidden below a mount, while the node ran with its real disk."""
     path = f"{directory}/{ACCEPTANCE}"
-    if not is_accepted(files, directory) or now_ms - files.modified_ms(path) > ACCEPTED_MS_MAX:
+    if not is_accepted(files, directory) or abs(now_ms - files.modified_ms(path)) > ACCEPTED_MS_MAX:
         return None
     return files.read(path).decode(errors="replace") or None
 
 
-def may_format(files: Files, directory: str, directories: Iterable[str]) -> bool:
-    """True if an empty directory was accepted since the node's last start. An acceptance on a bare mount point outlasts the mount."""
+def may_format(files: Files, directory: str, directories: Iterable[str], *, now_ms: int) -> bool:
+    """True if an empty directory was accepted since the node's last start. An acceptance on a bare mount point outlasts the mount.
+
+    If no inventory tells when that start was, the acceptance must be recent. One from the future tells nothing: the clock was set back.
+    """
     if not is_accepted(files, directory):
         return False
     accepted_ms = files.modified_ms(f"{directory}/{ACCEPTANCE}")
+    written_ms = []
     for other in directories:
         with contextlib.suppress(StorageError):
-            if files.exists(f"{other}/{INVENTORY}") and files.modified_ms(f"{other}/{INVENTORY}") > accepted_ms:
-                return False
-    return True
+            written_ms += [files.modified_ms(f"{other}/{INVENTORY}")] if files.exists(f"{other}/{INVENTORY}") else []
+    if written_ms and max(written_ms) <= now_ms + CLOCK_ERROR_MS:
+        return max(written_ms) <= accepted_ms
+    return abs(now_ms - accepted_ms) <= ACCEPTED_MS_MAX
 
 
 def accept_command(directory: str, *options: str) -> str:
     return shell_command("raftlog", "disk", "accept", os.path.abspath(directory), *options)
 
 
-def unexpected_blanks(files: Files, directories: list[str]) -> list[str]:
+def unexpected_blanks(files: Files, directories: list[str], *, now_ms: int) -> list[str]:
     """Return the directories without meta.properties that may stand in the place of a known one. Changes nothing.
 
     A blank directory is simply a further disk only if the others are known to be complete. Directories that can't be read are left out.
@@ -133,7 +139,7 @@ def unexpected_blanks(files: Files, directories: list[str]) -> list[str]:
             path = f"{directory}/{checkpoints.META_PROPERTIES}"
             if not files.exists(path):
                 files.list(directory)  # Fails for a broken disk, which is offline instead.
-                if may_format(files, directory, directories):
+                if may_format(files, directory, directories, now_ms=now_ms):
                     has_accepted = True
                 else:
                     blank.append(directory)
@@ -175,18 +181,24 @@ def misplaced_metadata_log(files: Files, settings: Settings) -> str | None:
     return None
 
 
-def check_metadata_log(files: Files, settings: Settings) -> None:
+def check_metadata_log(files: Files, settings: Settings, *, now_ms: int) -> None:
     """Raise WrongDirectory if a controller has lost its metadata log, unless that was accepted."""
     directory = settings.metadata_directory
     if (other := misplaced_metadata_log(files, settings)) is not None:
         raise WrongDirectory(f"the metadata log is in {other}, not in {directory}: put {other} first in log.dirs, or name it in metadata.log.dir")
-    is_allowed = is_accepted(files, directory) if directory in settings.log_dirs else may_format(files, directory, settings.log_dirs)
+    is_allowed = is_accepted(files, directory) if directory in settings.log_dirs else may_format(files, directory, settings.log_dirs, now_ms=now_ms)
     if lacks_metadata_log(files, settings) and not is_allowed:
         raise WrongDirectory(
             f"{directory} has no metadata log, but this node has partitions: mount its disk or put {METADATA_TOPIC}-0 back, and start again. "
             f"Without other controllers, the cluster begins again without topics. If the log is lost, run this first: {accept_command(directory)}"
         )
-    if directory not in settings.log_dirs and files.exists(f"{directory}/{METADATA_TOPIC}-0"):
+
+
+def use_acceptance(files: Files, settings: Settings) -> None:
+    """Act on the acceptance of a separate `metadata.log.dir`. Call this once the log directories are open: their new inventories make it void."""
+    directory = settings.metadata_directory
+    if directory not in settings.log_dirs and is_accepted(files, directory):
+        files.make_directory(f"{directory}/{METADATA_TOPIC}-0")
         files.remove(f"{directory}/{ACCEPTANCE}")
 
 

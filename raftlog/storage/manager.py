@@ -50,7 +50,7 @@ class LogManager:
         self.high_watermarks: Mapping[TopicPartition, Offset] = ChainMap(*(directory.high_watermarks for directory in self.directories))
         self.cleaned_offsets: Mapping[TopicPartition, Offset] = ChainMap(*(directory.cleaned_offsets for directory in self.directories))
         self.standing = Standing(environment, self.directories)
-        self._files = environment.files
+        self._files, self._clock = environment.files, environment.clock
 
     @property
     def online(self) -> list[LogDirectory]:
@@ -83,7 +83,7 @@ class LogManager:
         """
         self._refuse_twins()
         paths = [directory.path for directory in self.directories]
-        for path in inventory.unexpected_blanks(self._files, paths):
+        for path in inventory.unexpected_blanks(self._files, paths, now_ms=self._clock.wall_ms()):
             raise WrongDirectory(inventory.blank_problem(path))
         is_new = not any(self._was_used(path) for path in paths)
         try:

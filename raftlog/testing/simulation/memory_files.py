@@ -282,7 +282,7 @@ class MemoryFiles:
     def replace(self, path: str, content: bytes) -> None:
         self.enter("write", path)
         inode = _Inode()
-        inode.content = bytearray(content)
+        inode.content, inode.modified_ms = bytearray(content), self.wall_ms()
         inode.writes.append((0, bytes(content)))
         self.enter("sync", path)
         inode.sync()

@@ -563,6 +563,23 @@ def test_the_only_controller_does_not_begin_again_without_its_metadata_log(tmp_p
     asyncio.run(main())
 
 
+def test_a_start_that_fails_does_not_void_the_acceptance_of_the_metadata_directory(tmp_path: Path) -> None:
+    node_settings = settings(tmp_path / "data", metadata_log_dir=str(tmp_path / "metadata"))
+
+    async def main() -> None:
+        async with running(node_settings) as node:
+            await create(node, "events")
+        shutil.rmtree(tmp_path / "metadata" / "__cluster_metadata-0")
+        inventory.accept(OsFiles(), str(tmp_path / "metadata"))
+        async with await asyncio.start_server(print, "127.0.0.1", node_settings.voters[0].port):
+            with pytest.raises(RaftlogError, match="in use"):
+                await Node(node_settings, environment()).start()
+        async with running(node_settings):
+            assert not (tmp_path / "metadata" / "raftlog-accept").exists()
+
+    asyncio.run(main())
+
+
 @pytest.mark.parametrize("damage", ["shortened", "copy without an inventory", "vanished, then a new disk"])
 def test_a_log_that_has_lost_records_does_not_lead_without_consent(tmp_path: Path, damage: str) -> None:
     both, disk = settings(tmp_path, log_dirs=f"{tmp_path}/a,{tmp_path}/b"), tmp_path / "b"
@@ -606,23 +623,6 @@ def test_an_acceptance_on_a_bare_mount_point_does_not_outlast_the_next_start(tmp
             await Node(both, environment()).start()
 
     asyncio.run(main())
-
-
-def test_an_acceptance_of_the_only_disk_expires(tmp_path: Path) -> None:
-    inventory.accept(OsFiles(), str(tmp_path), cluster_id="abc")
-    accepted_ms = OsFiles().modified_ms(str(tmp_path / inventory.ACCEPTANCE))
-    found = [inventory.accepted_cluster_id(OsFiles(), str(tmp_path), now_ms=accepted_ms + minutes * 60_000) for minutes in (59, 61)]
-    assert found == ["abc", None]
-
-
-def test_a_node_that_has_lost_all_disks_formats_only_accepted_ones(tmp_path: Path) -> None:
-    disks = [str(tmp_path / name) for name in "ab"]
-    for disk in disks:
-        os.mkdir(disk)
-    inventory.accept(OsFiles(), disks[0], cluster_id="abc")
-    assert inventory.unexpected_blanks(OsFiles(), disks) == disks[1:]
-    inventory.accept(OsFiles(), disks[1])
-    assert inventory.unexpected_blanks(OsFiles(), disks) == []
 
 
 def test_disks_in_another_order_or_twice_are_refused_and_foreign_files_stay(tmp_path: Path) -> None:

@@ -48,7 +48,7 @@ def _lost_logs_created_again() -> Any:
 
 @mutant("a disk that is not mounted is formatted, and its empty logs lead", scene=partial(only, "disk missing", min_isr=1))
 def unmounted_disk_formatted() -> Any:
-    return _together(mock.patch.object(inventory, "unexpected_blanks", lambda *_: []), _lost_logs_created_again())
+    return _together(mock.patch.object(inventory, "unexpected_blanks", lambda *_, **__: []), _lost_logs_created_again())
 
 
 @mutant("the logs of a directory that was dropped from log.dirs are created again, empty", scene=partial(only, "directory dropped", min_isr=1))

@@ -1,0 +1,36 @@
+"""An acceptance counts only for the loss that the operator has seen, also if it lay hidden below a mount."""
+
+import os
+from pathlib import Path
+
+import pytest
+
+from raftlog.storage import inventory
+from raftlog.storage.files import OsFiles
+
+NOW_MS = 1_800_000_000_000
+
+
+def written(path: Path, *, minutes_ago: int, content: str = "") -> str:
+    path.parent.mkdir(exist_ok=True)
+    path.write_text(content)
+    os.utime(path, (NOW_MS // 1000 - 60 * minutes_ago,) * 2)
+    return str(path.parent)
+
+
+@pytest.mark.parametrize(("minutes_ago", "cluster_id"), [(59, "abc"), (61, None), (-61, None)])
+def test_an_acceptance_of_the_only_disk_expires(tmp_path, minutes_ago, cluster_id):
+    disk = written(tmp_path / inventory.ACCEPTANCE, minutes_ago=minutes_ago, content="abc")
+    assert inventory.accepted_cluster_id(OsFiles(), disk, now_ms=NOW_MS) == cluster_id
+
+
+@pytest.mark.parametrize(("name", "minutes_ago", "counts"), [("x", 0, False), (inventory.ACCEPTANCE, 59, True), (inventory.ACCEPTANCE, 61, False)])
+def test_a_node_that_has_lost_all_disks_formats_only_those_that_were_just_accepted(tmp_path, name, minutes_ago, counts):
+    disks = [written(tmp_path / "a" / inventory.ACCEPTANCE, minutes_ago=0), written(tmp_path / "b" / name, minutes_ago=minutes_ago)]
+    assert inventory.unexpected_blanks(OsFiles(), disks, now_ms=NOW_MS) == ([] if counts else disks[1:])
+
+
+@pytest.mark.parametrize(("started", "accepted", "counts"), [(500, 400, True), (10, 20, False), (-500, 20, True), (-500, 400, False)])
+def test_an_acceptance_must_be_newer_than_the_last_start_unless_the_clock_was_set_back(tmp_path, started, accepted, counts):
+    disks = [written(tmp_path / "a" / inventory.INVENTORY, minutes_ago=started), written(tmp_path / "b" / inventory.ACCEPTANCE, minutes_ago=accepted)]
+    assert inventory.may_format(OsFiles(), disks[1], disks, now_ms=NOW_MS) == counts
