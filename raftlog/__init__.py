@@ -57,11 +57,12 @@ if TYPE_CHECKING:
     from raftlog.client.errors import Refused as Refused
     from raftlog.client.errors import Unreachable as Unreachable
     from raftlog.records.record import Record as Record
+    from raftlog.records.record_file import RecordFile as RecordFile
 
 _ERRORS: Final = ("AlreadyExists", "ClientError", "InvalidArgument", "NotAuthorized", "NotFound", "Refused", "Unreachable")
-_MODULES: Final = {"Admin": "api", "Record": "records.record", **dict.fromkeys(_ERRORS, "client.errors")}
+_MODULES: Final = {"Admin": "api", "Record": "records.record", "RecordFile": "records.record_file", **dict.fromkeys(_ERRORS, "client.errors")}
 
-__all__ = ["Admin", "AlreadyExists", "ClientError", "InvalidArgument", "NotAuthorized", "NotFound", "Record", "Refused", "Unreachable"]
+__all__ = ["Admin", "AlreadyExists", "ClientError", "InvalidArgument", "NotAuthorized", "NotFound", "Record", "RecordFile", "Refused", "Unreachable"]
 
 if not TYPE_CHECKING:  # Type checkers report unknown names themselves.
 

@@ -24,6 +24,7 @@ from raftlog.doctor.pace import Pace
 from raftlog.ids import TopicName, TopicPartition
 from raftlog.records.admin import Produced
 from raftlog.records.record import Content, Record
+from raftlog.records.record_file import RecordFile
 
 __all__ = [
     "Acl",
@@ -76,6 +77,7 @@ __all__ = [
     "QuorumReplica",
     "Quota",
     "Record",
+    "RecordFile",
     "ReplicaLog",
     "SkippedCheck",
     "StoredReplica",

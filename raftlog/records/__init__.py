@@ -4,7 +4,8 @@ admin.py        start here: `Admin.produce` and `Admin.consume`          record.
 
 Sending
 sender.py       sends and counts, also in transactions                   producers.py    the settings of librdkafka
-input.py        the lines of a file                                      rejects.py      the file of refused lines
+input.py        the lines of a file, and how they become records         rejects.py      the file of refused lines
+record_file.py  `RecordFile`, which gives such a file to `Admin`
 copies.py       gives a copy the partitions of its original              delivery_problems.py    why records were not delivered
 
 Reading

@@ -1,4 +1,4 @@
-"""Which records `raftlog consume` prints: those with a key, with a text in the value, or with fields of a JSON value."""
+"""Which records `raftlog consume` and `Admin.consume` select: those with a key, with a text in the value, or with fields of a JSON value."""
 
 from __future__ import annotations
 
@@ -19,30 +19,36 @@ ORDERS: Final = {">": (1,), ">=": (0, 1), "<": (-1,), "<=": (-1, 0)}  # The resu
 
 
 def compile_filter(
-    *, key: str | None, grep: str | None, where: Sequence[str] | None, note: Callable[[str], None] = lambda text: None
+    *,
+    key: str | bytes | None,
+    grep: str | None,
+    where: Sequence[str] | None,
+    note: Callable[[str], None] = lambda text: None,
+    is_library: bool = False,
 ) -> Callable[[Consumed], bool]:
     """Return a function that is true for the records that meet all conditions. Raises InvalidArgument; the function raises ClientError.
 
-    `note` is told of the first records that are left out because their fields can't be read.
+    `note` is told of the first records that are left out because their fields can't be read. With `is_library`, errors name arguments instead
+    of options, and no signal handler is installed.
     """
     conditions: list[Callable[[Consumed], bool]] = []
     if key is not None:
-        wanted = encode_argument(key)
+        wanted = encode_argument(key) if isinstance(key, str) else key
         conditions.append(lambda record: record.key == wanted)
     if grep is not None:
-        conditions.append(_matching(grep))
+        conditions.append(_matching(grep, is_library=is_library))
     if where:
-        conditions.append(_having([_parse_condition(text) for text in where], note))
+        conditions.append(_having([_parse_condition(text, "where" if is_library else "--where") for text in where], note))
     return lambda record: all(condition(record) for condition in conditions)
 
 
-def _matching(grep: str) -> Callable[[Consumed], bool]:
+def _matching(grep: str, *, is_library: bool) -> Callable[[Consumed], bool]:
     from raftlog.text.patterns import TooSlow, searcher
 
     try:
-        is_in = searcher(encode_argument(grep))
+        is_in = searcher(encode_argument(grep), may_signal=not is_library)
     except ValueError as error:
-        raise InvalidArgument(f"--grep {grep[:100]!r} is not a regular expression: {error}") from None
+        raise InvalidArgument(f"{'grep' if is_library else '--grep'} {grep[:100]!r} is not a regular expression: {error}") from None
 
     def matches(record: Consumed) -> bool:
         try:
@@ -71,11 +77,11 @@ class FieldCondition(NamedTuple):
         return order is not None and order in ORDERS[self.operator]
 
 
-def _parse_condition(text: str) -> FieldCondition:
+def _parse_condition(text: str, what: str) -> FieldCondition:
     """Raises InvalidArgument."""
     found = CONDITION.fullmatch(text)
     if found is None:
-        raise InvalidArgument(f"--where {text!r} is not like user.id=7, status!=paid or 'amount>400'")
+        raise InvalidArgument(f"{what} {text!r} is not like user.id=7, status!=paid or 'amount>400'")
     path, blank, operator, value = found.groups()
     return FieldCondition(path, operator, value.strip() if blank else value)
 

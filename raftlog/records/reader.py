@@ -46,6 +46,7 @@ class Selection:
     is_wanted: Callable[[Consumed], bool] = lambda record: True
     count: int | None = None
     follow: bool = False
+    batch_max: int = MESSAGES_PER_POLL_MAX  # A group's offsets are stored, and its member polls again, after so many records.
 
 
 @dataclass(frozen=True, slots=True)
@@ -194,7 +195,7 @@ class Reader:
                 return
             self._events.polling()
             left = MESSAGES_PER_POLL_MAX if selection.count is None else selection.count - self.selected
-            batch = self._consumer.consume(min(self._poll_max, left), POLL_S)
+            batch = self._consumer.consume(min(self._poll_max, selection.batch_max, left), POLL_S)
             yield from self._take(batch, selection)
             if batch or selection.follow or self.has_partitions != had_partitions:
                 answered_s, had_partitions = time.monotonic(), self.has_partitions

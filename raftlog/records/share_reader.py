@@ -31,12 +31,19 @@ class ShareReader:
 
     def records(self, *, answer: str, count: int | None = None, follow: bool = False) -> Generator[Consumed]:
         """Yield records, and acknowledge them with `answer` after `Events.flush`. Without `follow`, end when no more come. Raises ClientError."""
-        from confluent_kafka import AcknowledgeType, KafkaException
+        from confluent_kafka import AcknowledgeType, KafkaException, Message
 
         kind = {ACCEPT: AcknowledgeType.ACCEPT, RELEASE: AcknowledgeType.RELEASE, REJECT: AcknowledgeType.REJECT}[answer]
         consumer, timeout_s = self._consumer, self._session.timeout_s
         yielded = 0
         quiet_since_s, quiet_s_max = time.monotonic(), JOIN_S_MAX
+
+        def settle(messages: Sequence[Message], handled: int) -> None:
+            self._events.flush()
+            for place, message in enumerate(messages):
+                consumer.acknowledge(message, kind if place < handled else AcknowledgeType.RELEASE)
+            consumer.commit_sync(timeout_s)
+
         try:
             consumer.subscribe(list(self._topics))
             while (count is None or yielded < count) and (follow or time.monotonic() - quiet_since_s < quiet_s_max):
@@ -45,16 +52,19 @@ class ShareReader:
                 if not messages:
                     continue
                 wanted = len(messages) if count is None else count - yielded
-                for message in messages[:wanted]:
-                    if (error := message.error()) is not None:
-                        raise ClientError(f"{message.topic() or self._group}: {error.str()}")
-                    record = consumed(message)
-                    yield record if self._decode is None else self._decode(record)
-                self._events.flush()
-                for place, message in enumerate(messages):
-                    consumer.acknowledge(message, kind if place < wanted else AcknowledgeType.RELEASE)
-                consumer.commit_sync(timeout_s)
-                yielded += min(wanted, len(messages))
+                handled = 0
+                try:
+                    for message in messages[:wanted]:
+                        if (error := message.error()) is not None:
+                            raise ClientError(f"{message.topic() or self._group}: {error.str()}")
+                        record = consumed(message)
+                        yield record if self._decode is None else self._decode(record)
+                        handled += 1
+                except GeneratorExit:  # The caller has stopped early.
+                    settle(messages, handled)
+                    raise
+                settle(messages, handled)
+                yielded += handled
                 quiet_since_s, quiet_s_max = time.monotonic(), timeout_s
         except KafkaException as error:
             raise ClientError(f"group {self._group}: {error.args[0].str()}") from None

@@ -19,10 +19,11 @@ class TooSlow(ValueError):
     """A search was stopped."""
 
 
-def searcher(pattern: bytes) -> Callable[[bytes], bool]:
+def searcher(pattern: bytes, *, may_signal: bool = True) -> Callable[[bytes], bool]:
     """Return a function that is true for the texts with a match. Raises ValueError; the function raises TooSlow.
 
     RE2 searches in linear time. It has no backreferences and no lookarounds: Python searches for those, with a timer where the system has one.
+    The timer needs a signal handler, so there is none unless the search `may_signal`.
     """
     try:
         with warnings.catch_warnings():
@@ -39,7 +40,7 @@ def searcher(pattern: bytes) -> Callable[[bytes], bool]:
     except re2.error:
         fast = None
     if fast is None:
-        return lambda text: _search_in_time(slow, text)
+        return lambda text: _search_in_time(slow, text) if may_signal else slow.search(text) is not None
     if b"$" in pattern:  # In Python, it also matches before the last line break.
         return lambda text: fast.search(text) is not None or (text.endswith(b"\n") and fast.search(text[:-1]) is not None)
     return lambda text: fast.search(text) is not None

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import gzip
 import itertools
 import json
 import os
 import signal
 import threading
 from collections.abc import Iterator
+from contextlib import closing
 from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
@@ -17,7 +19,7 @@ import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient
 
-from raftlog import Admin, ClientError, InvalidArgument, NotFound, Refused
+from raftlog import Admin, ClientError, InvalidArgument, NotFound, RecordFile, Refused
 from raftlog.client.progress import Progress
 from raftlog.records.record import Record
 from raftlog.testing import Cluster
@@ -74,6 +76,63 @@ def test_where_reading_starts_and_ends(admin: Admin) -> None:
     admin.produce("range", [Record("10", partition=0)])
     assert [record.value for record in ending] == [b"9"]
     assert [record.value for record in following] == [b"9", b"10"]
+
+
+def test_filters_and_the_tail_of_several_topics(admin: Admin) -> None:
+    admin.create_topics(["shop-0", "shop-1"], partitions=1, configs=KEPT)
+    for odd in (0, 1):
+        admin.produce(f"shop-{odd}", (Record(json.dumps({"n": n}), key=f"k{n % 3}", timestamp_ms=FIRST_MS + n) for n in range(odd, 10, 2)))
+
+    def numbers(topics: Any, **options: Any) -> list[int]:
+        return [json.loads(record.value or b"")["n"] for record in admin.consume(topics, **options)]
+
+    assert numbers("shop-*", tail=3, where="n<8") == [5, 6, 7]
+    assert sorted(numbers(["shop-0", "shop-1"], key=b"k0", where=["n>0", "n!=6"])) == [3, 9]
+    before = signal.getsignal(signal.SIGVTALRM)
+    assert numbers("shop-0", grep=r"(?<= )[4-9]", count=2) == [4, 6]
+    assert signal.getsignal(signal.SIGVTALRM) is before
+
+
+def test_a_group_commits_only_the_records_that_the_loop_has_finished(admin: Admin, servers: str) -> None:
+    admin.create_topic("work", partitions=1)
+    admin.produce("work", map(str, range(10)))
+    witness = Consumer({"bootstrap.servers": servers, "group.id": "workers"})
+    with closing(witness):
+        with closing(admin.consume("work", group="workers")) as records:
+            assert [record.offset for record in itertools.islice(records, 3)] == [0, 1, 2]
+        assert witness.committed([TopicPartition("work", 0)], 30)[0].offset == 2
+        assert values(admin, "work", group="workers", grep="[^3]", count=2) == [2, 4]
+        assert values(admin, "work", group="workers") == [5, 6, 7, 8, 9]
+        assert witness.committed([TopicPartition("work", 0)], 30)[0].offset == 10
+
+
+def test_a_share_group_accepts_only_the_records_that_the_loop_has_finished(admin: Admin) -> None:
+    admin.create_topic("jobs", partitions=1)
+    admin.alter_configs("group", "sharers", configs={"share.auto.offset.reset": "earliest"})
+    admin.produce("jobs", map(str, range(5)))
+    with closing(admin.consume("jobs", share_group="sharers", follow=True)) as records:
+        assert [record.offset for record in itertools.islice(records, 3)] == [0, 1, 2]
+    assert values(admin, "jobs", share_group="sharers", follow=True, count=3) == [2, 3, 4]
+
+
+def test_files(admin: Admin, tmp_path: Path) -> None:
+    admin.create_topic("rows", partitions=1, configs={"cleanup.policy": "compact"})
+    table, lines, rejects = tmp_path / "rows.csv.gz", tmp_path / "lines.json", tmp_path / "rejects"
+    table.write_bytes(gzip.compress("id;name\n1;Käse\n2;Brot\n".encode("cp1252")))
+    with pytest.raises(ClientError, match="give its encoding with encoding,"):
+        admin.produce("rows", RecordFile(table, format="csv", key_field="id"))
+    rows = RecordFile(table, format="csv", key_field="id", encoding="cp1252", headers={"from": "csv"})
+    assert admin.produce("rows", rows, transactional_id="rows", transaction_size=1, rate=1000).count == 2
+    lines.write_text('{"key": "3", "value": null}\n{"value": "no key"}\n{"valeu": 1}\n')
+    produced = admin.produce("rows", RecordFile(lines, format="json-lines", rejects=rejects), acks=1)
+    assert (produced.count, produced.rejected, sorted(rejects.read_text().splitlines())) == (1, 2, ['{"valeu": 1}', '{"value": "no key"}'])
+    first, second, third = admin.consume("rows", read_committed=True)
+    assert (first.key, json.loads(first.value or b""), first.headers) == (b"1", {"id": "1", "name": "Käse"}, (("from", b"csv"),))
+    assert (second.offset, third.key, third.value) == (2, b"3", None)
+    wrong: Any
+    for wrong in ({"format": "xml"}, {"delimiter": ";"}, {"key": "k", "key_field": "id"}, {"format": "csv", "columns": "id"}, {"encoding": "x"}):
+        with pytest.raises(InvalidArgument, match=r"^[^-]"):
+            admin.produce("rows", RecordFile(table, **wrong))
 
 
 def test_a_failure_aborts_the_transaction_and_is_raised_unchanged(admin: Admin) -> None:
@@ -153,6 +212,16 @@ def test_wrong_arguments(admin: Admin) -> None:
             Record("v", **wrong)
     for wrong in ({"partitions": "0"}, {"offset": 1, "since": "-1m"}, {"until": "-1m", "follow": True}, {"count": -1}):
         with pytest.raises(InvalidArgument):
+            admin.consume("strict", **wrong)
+    for wrong in (
+        {"group": "g", "offset": 0},
+        {"group": ""},
+        {"share_group": "g", "key": ""},
+        {"acknowledge": "reject"},
+        {"where": "x"},
+        {"grep": "("},
+    ):
+        with pytest.raises(InvalidArgument, match=r"^[^-]"):
             admin.consume("strict", **wrong)
     with pytest.raises(NotFound):
         admin.produce("missing", ["v"])

@@ -17,11 +17,11 @@ from raftlog.client.brokers import Brokers
 from raftlog.client.errors import InvalidArgument
 from raftlog.records.copies import with_partitions
 from raftlog.records.delivery_problems import NEEDS_KEY
-from raftlog.records.input import AS_BYTES, lines_from, opened
+from raftlog.records.input import AS_BYTES, Layout, lines_from, opened, table_options
 from raftlog.records.producers import ALL_REPLICAS, COMPRESSIONS, DELIVERY_TIMEOUT_S_DEFAULT, has_topic, open_producer
 from raftlog.records.rejects import Rejects
 from raftlog.records.sender import POLL_EVERY, Sender, TransactionalSender
-from raftlog.records.text import ANY_PARTITION, Headers, records_of_csv, records_of_json, records_of_lines
+from raftlog.records.text import Headers
 from raftlog.text.compression import READABLE
 from raftlog.text.decoding import encode_argument
 
@@ -30,7 +30,7 @@ from ...exits import EXIT_FAILED
 from ...options import TopicArgument, parse_pair
 from ...terminal.output import print_error, print_json, print_text, progress_bar
 from .registry_option import RegistryOption, open_registry
-from .table_options import ColumnsOption, DelimiterOption, HeaderLineOption, ShortRowsOption, table_options
+from .table_options import ColumnsOption, DelimiterOption, HeaderLineOption, ShortRowsOption, parse_columns
 
 if TYPE_CHECKING:
     from confluent_kafka import KafkaError
@@ -136,53 +136,29 @@ def produce(
         raise InvalidArgument("--transaction-size needs --transactional-id")
     if transactional_id is not None and acks not in ALL_REPLICAS:
         raise InvalidArgument("--transactional-id needs --acks all")
-    if sum((key is not None, key_separator is not None, key_field is not None, json_lines)) > 1:
-        raise InvalidArgument("--key, --key-separator, --key-field and --json-lines exclude each other")
-    if csv and (key_separator is not None or json_lines or tombstones):
-        raise InvalidArgument("--csv excludes --key-separator, --json-lines and --tombstones; --key-field COLUMN chooses the key")
-    table = table_options(delimiter, columns, header_line, short_rows=short_rows, csv=csv)
-    if key_separator == "":
-        raise InvalidArgument("--key-separator must not be empty")
+    layout = Layout(
+        is_csv=csv,
+        is_json_lines=json_lines,
+        key=None if key is None else encode_argument(key),
+        key_separator=None if key_separator is None else encode_argument(key_separator),
+        key_field=key_field,
+        headers=parse_headers(header),
+        partition=partition,
+        tombstones=tombstones,
+        table=table_options(delimiter, parse_columns(columns), header_line, short_rows=short_rows, csv=csv),
+    )
     if rejects_file is not None and transactional_id is not None:
         raise InvalidArgument("--rejects and --transactional-id exclude each other: a transaction is sent as a whole, or not at all")
     if schema is not None and registry is None:
         raise InvalidArgument("--schema needs --registry")
-    headers = parse_headers(header)
     interactive = file is None and sys.stdin.isatty()
-    chosen_partition = ANY_PARTITION if partition is None else partition
-    key_bytes = None if key is None else encode_argument(key)
     with (
         nullcontext(sys.stdin.buffer) if file is None else opened(file) as source,
         nullcontext() if rejects_file is None else Rejects(rejects_file, warn=print_error) as rejects,
     ):
         refuse = None if rejects is None else rejects.add
         lines = source if interactive else lines_from(source, encoding, name="the input" if file is None else None)
-        if json_lines:
-            records = records_of_json(lines, headers=headers, partition=partition, refuse=refuse)
-        elif csv:
-            records = records_of_csv(
-                lines,
-                key=key_bytes,
-                key_column=key_field,
-                headers=headers,
-                partition=chosen_partition,
-                options=table,
-                note=print_error,
-                rejects=rejects,
-            )
-        else:
-            records = records_of_lines(
-                lines,
-                key=key_bytes,
-                key_separator=None if key_separator is None else encode_argument(key_separator),
-                key_field=key_field,
-                headers=headers,
-                partition=chosen_partition,
-                note=print_error,
-                refuse=refuse,
-            )
-        if tombstones:
-            records = (record._replace(value=record.value or None) for record in records)
+        records = layout.records(lines, note=print_error, rejects=rejects)
         if registry is not None:
             schemas = open_registry(session, registry)
             first = list(islice(records, 1)) if json_lines and not interactive else []

@@ -2,15 +2,10 @@
 
 from __future__ import annotations
 
-import csv as csv_module
-from typing import Annotated, Final
+import csv
+from typing import Annotated
 
 import typer
-
-from raftlog.client.errors import InvalidArgument
-from raftlog.text.table_layout import Options
-
-DELIMITERS: Final = {"tab": "\t", "\\t": "\t"}
 
 DelimiterOption = Annotated[
     str | None,
@@ -28,14 +23,5 @@ ShortRowsOption = Annotated[
 ]
 
 
-def table_options(delimiter: str | None, columns: str | None, header_line: int | None, *, short_rows: bool, csv: bool) -> Options:
-    """Raises InvalidArgument."""
-    if not csv and (delimiter is not None or columns is not None or header_line is not None or short_rows):
-        raise InvalidArgument("--delimiter, --columns, --header-line and --short-rows need --csv")
-    separator = None if delimiter is None else DELIMITERS.get(delimiter, delimiter)
-    if separator is not None and (len(separator) != 1 or separator in '"\r\n\0'):
-        raise InvalidArgument(f"--delimiter must be one character or `tab`, not {delimiter!r}")
-    names = None if columns is None else [name.strip() for name in next(csv_module.reader([columns]))]
-    if names is not None and ("" in names or len(set(names)) < len(names)):
-        raise InvalidArgument(f"--columns {columns!r} has a name twice, or an empty one")
-    return Options(separator, names, header_line, short_rows)
+def parse_columns(text: str | None) -> list[str] | None:
+    return None if text is None else [name.strip() for name in next(csv.reader([text]))]

@@ -1,0 +1,111 @@
+"""The file that `Admin.produce` takes instead of records."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, nullcontext
+from dataclasses import KW_ONLY, dataclass
+from pathlib import Path
+from typing import Final, Literal
+
+from raftlog.admin.arguments import one_name, whole_number
+from raftlog.client.errors import ClientError, InvalidArgument
+
+from . import text
+from .input import CSV, FORMATS, JSON_LINES, Layout, lines_from, opened, table_options
+from .record import Content, Record
+from .rejects import Rejects
+
+OPTIONS: Final = r"(?<![\w'-])--(csv|json-lines|encoding|key-separator|key-field|key|tombstones|delimiter|columns|header-line|short-rows)(?![\w-])"
+
+
+@dataclass(frozen=True)
+class RecordFile:
+    """A file of records for `produce`, which may be compressed. The fields are the options of `raftlog produce` with the same names.
+
+    `format` is `lines` for one value in each line, `csv` for a table whose rows become JSON objects, or `json-lines` for the output of
+    `raftlog consume --json`. `key_field` is the column or the field of a JSON value that is the key.
+
+    `rejects` is a new file for the lines that are refused. With it, `produce` continues after such a line, and counts it in `rejected`.
+    """
+
+    path: str | os.PathLike[str]
+    _: KW_ONLY
+    format: Literal["lines", "csv", "json-lines"] = "lines"
+    encoding: str | None = None
+    key: Content = None
+    key_separator: str | None = None
+    key_field: str | None = None
+    headers: Mapping[str, Content] | Sequence[tuple[str, Content]] = ()
+    partition: int | None = None
+    tombstones: bool = False
+    delimiter: str | None = None
+    columns: Sequence[str] | None = None
+    header_line: int | None = None
+    short_rows: bool = False
+    rejects: str | os.PathLike[str] | None = None
+
+
+@contextmanager
+def reading(file: RecordFile, note: Callable[[str], None]) -> Iterator[tuple[Iterable[text.Record], Rejects | None]]:
+    """Open the file, and return its records and its rejects. `note` gets warnings. Raises ClientError, and so do the records."""
+
+    def warn(line: str) -> None:
+        note(_with_fields(line))
+
+    def records(lines: Iterable[bytes], rejects: Rejects | None) -> Iterator[text.Record]:
+        with _naming_fields():
+            yield from layout.records(lines, note=warn, rejects=rejects)
+
+    with _naming_fields():
+        layout = _layout_of(file)
+    with opened(Path(file.path)) as source, nullcontext() if file.rejects is None else Rejects(Path(file.rejects), warn=warn) as rejects:
+        with _naming_fields():
+            lines = lines_from(source, file.encoding)
+        yield records(lines, rejects), rejects
+
+
+def _layout_of(file: RecordFile) -> Layout:
+    """Raises InvalidArgument."""
+    if not (isinstance(file.path, str | os.PathLike) and isinstance(file.rejects, str | os.PathLike | None)):
+        raise InvalidArgument("path and rejects must be paths of files")
+    if file.format not in FORMATS:
+        raise InvalidArgument(f"format must be one of {', '.join(FORMATS)}, not {file.format!r}")
+    if not (isinstance(file.tombstones, bool) and isinstance(file.short_rows, bool)):
+        raise InvalidArgument("tombstones and short_rows must be True or False")
+    for name in ("encoding", "key_separator", "key_field", "delimiter"):
+        if getattr(file, name) is not None:
+            one_name(getattr(file, name), name)
+    if isinstance(file.columns, str) or not isinstance(file.columns, Sequence | None):
+        raise InvalidArgument(f"columns must be a list of names, not {file.columns!r}")
+    names = None if file.columns is None else [one_name(name, "name of a column") for name in file.columns]
+    line = None if file.header_line is None else whole_number(file.header_line, "header_line", minimum=1)
+    common = Record(None, key=file.key, headers=file.headers, partition=file.partition)
+    if any("\0" in name for name, _ in common.headers):
+        raise InvalidArgument("librdkafka can't send a header with a zero byte in its name")
+    return Layout(
+        is_csv=file.format == CSV,
+        is_json_lines=file.format == JSON_LINES,
+        key=common.key,
+        key_separator=None if file.key_separator is None else file.key_separator.encode(),
+        key_field=file.key_field,
+        headers=list(common.headers),
+        partition=common.partition,
+        tombstones=file.tombstones,
+        table=table_options(file.delimiter, names, line, short_rows=file.short_rows, csv=file.format == CSV),
+    )
+
+
+def _with_fields(message: str) -> str:
+    """Replace the command's options in a message with the fields of RecordFile."""
+    return re.sub(OPTIONS, lambda found: f'format="{found[1]}"' if found[1] in FORMATS else found[1].replace("-", "_"), message)
+
+
+@contextmanager
+def _naming_fields() -> Iterator[None]:
+    try:
+        yield
+    except ClientError as error:
+        raise (InvalidArgument if isinstance(error, InvalidArgument) else ClientError)(_with_fields(str(error))) from None
