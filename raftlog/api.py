@@ -60,7 +60,7 @@ class Admin(
         """
         from raftlog.doctor.diagnosis import diagnose_cluster
 
-        return diagnose_cluster(self._session, ignore=ignore)
+        return diagnose_cluster(self._brokers.live_session(), ignore=ignore)
 
     def watch_group(self, group: str, *, interval_s: float = 2.0) -> Iterator[GroupProgress]:
         """Describe a group again and again, with its pace and the reasons for its lag. The iterator never ends, and pauses for `interval_s`.

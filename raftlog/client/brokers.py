@@ -9,11 +9,13 @@ import os
 import threading
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import ExitStack, suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 
 from raftlog.codes import ApiKey, Code
 from raftlog.ids import NO_NODE, TopicPartition
+from raftlog.text.addresses import Server
 
 from .errors import ClientError, Refused, Unreachable
 from .lookups import GROUP, addresses_in, coordinator_in, coordinator_request, leaders_in, metadata_request
@@ -54,9 +56,10 @@ class Brokers:
     def __init__(self, session: Session) -> None:
         self.timeout_s = self.retry_s = session.timeout_s
         self.session = session
-        self._clients: dict[int | None, WireClient] = {}  # By node id; None is the bootstrap server that answered.
+        self._clients: dict[int | None, WireClient] = {}  # By node id; None is the server that answers for all: see `_connect_to_any`.
         self._addresses: dict[int, tuple[str, int]] = {}
-        self._silent: list[tuple[str, int]] = []  # The bootstrap servers that have failed to answer, the latest last.
+        self._cluster_id: str | None = None  # The cluster to which the addresses belong.
+        self._silent: list[tuple[str, int]] = []  # The servers that have failed to answer, the latest last.
         self._lock = threading.RLock()
         self._process_id = os.getpid()
 
@@ -121,7 +124,7 @@ class Brokers:
             client = self._clients.get(node_id)
             if client is None or not client.is_usable():
                 if node_id is None and client is not None and client.has_timed_out:
-                    self._silent = [*(server for server in self._silent if server != client.server), client.server]
+                    self._note_silent(client.server)
                 self._forget(node_id)
                 client = self._clients[node_id] = self._connect_to_any() if node_id is None else self._connect_to(node_id)
             return client
@@ -137,23 +140,56 @@ class Brokers:
             raise Unreachable(f"broker {node_id} can't be reached at the address that it advertises, {error}") from None
 
     def _connect_to_any(self) -> WireClient:
-        """A frozen server still accepts connections. So each server gets a short trial first, if there are others."""
-        count = len(self.session.servers)
-        while (server := self.session.reach(last=self._silent)) not in self._silent and count > 1:
-            try:
-                client = self._open(server, timeout_s=min(self.timeout_s / count, CONNECT_TIMEOUT_S_MAX))
-                client.supported_versions()
-            except Unreachable:
-                self._silent.append(server)
-            else:
-                client.timeout_s = self.timeout_s
+        """Connect to a bootstrap server. If none answers, a known broker replaces them, as in Kafka's clients.
+
+        A frozen server still accepts connections. So each server gets a short trial first, if there are others.
+        """
+        given = self._bootstrap_servers()
+        known = [address for address in self._addresses.values() if address not in given] if self._cluster_id else []
+        trial_s = min(self.timeout_s / (len(given) + len(known)), CONNECT_TIMEOUT_S_MAX)
+        if known:
+            deadline_s = time.monotonic() + self.timeout_s
+            for server in sorted(given + known, key=lambda server: self._silent.index(server) if server in self._silent else -1):
+                if time.monotonic() < deadline_s and (client := self._trial(server, trial_s, is_given=server in given)):
+                    return client
+        while (server := self.session.reach(last=[each for each in self._silent if each in given])) not in self._silent and len(given) > 1:
+            if client := self._trial(server, trial_s, is_given=True):
                 return client
         return self._open(server, timeout_s=self.timeout_s)
+
+    def _trial(self, server: tuple[str, int], timeout_s: float, *, is_given: bool) -> WireClient | None:
+        """Return a connection if the server answers in time. Unless the user gave its address, it must still belong to the same cluster."""
+        try:
+            with ExitStack() as unless_used:
+                client = unless_used.enter_context(self._open(server, timeout_s=timeout_s))
+                client.supported_versions()
+                if is_given or getattr(client.request(ApiKey.METADATA, metadata_request(())), "cluster_id", None) == self._cluster_id:
+                    unless_used.pop_all()
+                    client.timeout_s = self.timeout_s
+                    return client
+        except ClientError as error:
+            if is_given and not isinstance(error, Unreachable):
+                raise
+        self._note_silent(server)
+        return None
+
+    def _note_silent(self, server: tuple[str, int]) -> None:
+        self._silent = [*(other for other in self._silent if other != server), server]
+
+    def _bootstrap_servers(self) -> list[tuple[str, int]]:
+        return [(server.host, server.port) for server in self.session.servers]
+
+    def live_session(self) -> Session:
+        """Return the session for clients with their own connections. If a known broker replaces the bootstrap servers, it comes first."""
+        with suppress(Unreachable):
+            if self._cluster_id and (server := self.client().server) not in self._bootstrap_servers():
+                return replace(self.session, bootstrap_servers=f"{Server(*server)},{self.session.bootstrap_servers}")
+        return self.session
 
     def metadata(self, topics: Iterable[str] | None = None, *, may_create: bool = False) -> Fields:
         """The metadata of these topics, or of all if None. `may_create` creates missing topics if auto.create.topics.enable allows it."""
         answer = self.ask(ApiKey.METADATA, metadata_request(topics, may_create=may_create))
-        self._addresses = addresses_in(answer)
+        self._addresses, self._cluster_id = addresses_in(answer), getattr(answer, "cluster_id", None)
         return answer
 
     def node_ids(self) -> list[int]:

@@ -107,7 +107,7 @@ class RecordAdmin(Connected):
         if transactional_id is not None and isinstance(records, RecordFile) and records.rejects is not None:
             raise InvalidArgument("rejects and transactional_id exclude each other: a transaction is sent as a whole, or not at all")
         self._partitions_of([one_name(topic, "topic")], None)
-        session = self._session
+        session = self._brokers.live_session()
         report: OnProgress = progress or (lambda _: None)
 
         def warn(line: str) -> None:
@@ -205,7 +205,7 @@ class RecordAdmin(Connected):
         if not topics:
             raise InvalidArgument("name at least one topic")
         chosen = self._partitions_of(topics, partitions)
-        session = self._session
+        session = self._brokers.live_session()
         with _as_client_errors():
             decode = None if registry is None else self._open_registry(registry).decoder(topics)
         if share_group is not None:
@@ -240,7 +240,7 @@ class RecordAdmin(Connected):
             self._embedded = self._embedded or EmbeddedRegistry(session)
             return self._embedded.url
 
-        return open_registry(self._session, one_name(url, "registry"), start=start)
+        return open_registry(self._brokers.live_session(), one_name(url, "registry"), start=start)
 
 
 def _exclude(name: str, value: object, **others: object) -> None:

@@ -92,6 +92,21 @@ def test_lists_do_not_wait_for_a_killed_broker(cluster: Cluster, admin: Admin) -
         assert (admin.list_groups(), admin.list_transactions()) == ([], [])
 
 
+def test_known_brokers_replace_the_only_bootstrap_server(cluster: Cluster, admin: Admin) -> None:
+    (only,) = (f"{broker.host}:{broker.port}" for broker in admin.list_brokers() if broker.id == 2)
+    admin.create_topic("kept", assignment=[[1]], configs={"min.insync.replicas": 1})
+    with Admin(only, timeout_s=60) as kept, Brokers(Session(only, timeout_s=60)) as other:
+        kept.list_topics()
+        other.node_ids()
+        other.timeout_s, other.session = 0.5, Session(only, timeout_s=0.5)
+        other._cluster_id = "another"  # As if another cluster now had the addresses that it knows.
+        with cluster.kill(2):
+            kept.produce("kept", ["still there"])
+            assert [record.value for record in kept.consume("kept")] == [b"still there"]
+            with pytest.raises(Unreachable):
+                other.node_ids()
+
+
 def test_a_connection_from_before_a_restart_is_not_used(cluster: Cluster) -> None:
     with Brokers(Session(cluster.bootstrap_servers, timeout_s=60)) as brokers:
         brokers.ask(ApiKey.METADATA, {"topics": []}, node_id=2)
