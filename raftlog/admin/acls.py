@@ -113,6 +113,8 @@ class AclAdmin(Connected):
         if not wanted:
             raise InvalidArgument("name at least one operation, and a resource with topics, groups, transactional_ids or cluster")
         principal, kind, address = _principal_of(user), _parse_permission(permission), WILDCARD if host is None else one_name(host, "host")
+        if principal.endswith(":") and principal.count(":") == 1:
+            raise InvalidArgument("the name of the user is empty; '*' means all users")
         if not address:
             raise InvalidArgument("the host is empty; None means all hosts")
         creations = [

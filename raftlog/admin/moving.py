@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 
-from raftlog.client.brokers import NO_PARTITION
 from raftlog.client.errors import ClientError, NotFound
 from raftlog.client.progress import OnProgress
 from raftlog.codes import Code
@@ -151,7 +150,7 @@ class MoveAdmin(Connected):
         changes = found.changes(target)
         problems: Mapping[TopicPartition, ClientError | None]
         if dry_run:
-            problems = {key: NO_PARTITION for key in changes if key not in found.assignment}
+            problems = reassigning.foreseen(self._brokers, found, changes)
         else:
             problems = reassigning.start(self._brokers, found, target, directories=directories, rate_bytes=rate_bytes, progress=progress)
         outcomes = {key: problems.get(key) or planned_move(key, found.assignment.get(key, ()), changes[key]) for key in sorted(changes)}

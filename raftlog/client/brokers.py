@@ -20,7 +20,7 @@ from raftlog.text.addresses import Server
 from .errors import ClientError, Refused, Unreachable
 from .lookups import GROUP, addresses_in, coordinator_in, coordinator_request, leaders_in, metadata_request
 from .session import CONNECT_TIMEOUT_S_MAX, RETRY_PAUSE_S, Session
-from .wire import WireClient, check
+from .wire import WireClient, check, error_of
 
 if TYPE_CHECKING:
     from raftlog.protocol.messages import Fields
@@ -286,12 +286,19 @@ class Brokers:
                 outcomes[partition] = leader
             else:
                 led.setdefault(leader, []).append(partition)
+        outcomes |= self._forbidden([partition for partition, outcome in outcomes.items() if outcome is NO_PARTITION])
         for node_id, items in led.items():
             try:
                 outcomes.update(ask(node_id, items))
             except Unreachable as error:
                 outcomes.update(dict.fromkeys(items, error))
         return outcomes
+
+    def _forbidden(self, missing: Sequence[TopicPartition]) -> dict[TopicPartition, ClientError]:
+        """Return the errors of the partitions that only look missing, because the caller may not see their topics."""
+        topics = self.retry(lambda: self.metadata(sorted({key.topic for key in missing}))).topics if missing else ()
+        errors = {topic.name: error_of(topic.error_code) for topic in topics if topic.error_code == Code.TOPIC_AUTHORIZATION_FAILED}
+        return {key: error for key in missing if (error := errors.get(key.topic)) is not None}
 
     def leaders(self, topics: Iterable[str] | None = None) -> Leaders:
         """The leader of each partition of these topics, or of all if None. Raises ClientError."""

@@ -14,6 +14,12 @@ from raftlog.text.decoding import NotText
 class ClientError(Exception):
     """The base of all errors of `Admin` and the other tools. `str()` is one line that says what failed."""
 
+    def __str__(self) -> str:
+        """Control characters are escaped: a name in the message could send commands to a terminal."""
+        from raftlog.text.display import printable
+
+        return printable(super().__str__())
+
 
 class InvalidArgument(ClientError):
     """An argument is wrong, or contradicts another one."""

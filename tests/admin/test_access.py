@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from raftlog import Admin, ClientError, InvalidArgument, NotAuthorized, NotFound, Refused
+from raftlog.codes import Code
 from raftlog.testing import Cluster
 
 MODULE = "org.apache.kafka.common.security.{} required {};"
@@ -124,6 +125,36 @@ def test_a_lost_response_does_not_hide_a_deletion(cluster: Cluster, admin: Admin
 def test_a_forbidden_topic_is_not_called_missing(cluster: Cluster, admin: Admin, tmp_path: Path) -> None:
     admin.create_topic("hidden", partitions=1)
     admin.set_password("erik", password="pw")
-    with log_in(cluster, tmp_path, "erik", "pw") as erik, pytest.raises(NotAuthorized, match="topic hidden"):
-        erik.list_partitions("hidden")
+    with log_in(cluster, tmp_path, "erik", "pw") as erik:
+        with pytest.raises(NotAuthorized, match="topic hidden"):
+            erik.list_partitions("hidden")
+        for refused in (lambda: erik.list_producers(("hidden", 0)), lambda: erik.delete_records({("hidden", 0): 0})):
+            with pytest.raises(NotAuthorized, match="hidden-0"):
+                refused()
+    with pytest.raises(NotFound):
+        admin.list_producers(("hidden", 1))
     admin.delete_topic("hidden")
+
+
+def test_wrong_names_are_errors_and_change_nothing(admin: Admin) -> None:
+    admin.create_topic("spelt", partitions=1, configs={"retention.ms": 1000})
+    with pytest.raises(NotFound, match=r"topic spelt: there is no config 'segment\.mss'"):
+        admin.alter_configs("topic", "spelt", unset=["retention.ms", "segment.mss"])
+    assert admin.describe_topic("spelt").configs == {"retention.ms": "1000"}
+    for _ in range(2):
+        admin.alter_configs("topic", "spelt", unset=["retention.ms", "local.retention.ms"])
+        admin.alter_configs("group", "spelt", unset="consumer.session.timeout.ms")
+        admin.alter_configs("client-metrics", "spelt", unset="interval.ms")
+        admin.alter_quotas(user="spelt", unset="producer_byte_rate")
+    with pytest.raises(NotFound, match="there is no quota 'producer_rate'"):
+        admin.alter_quotas(user="spelt", unset="producer_rate")
+    for nobody in ("", "User:"):
+        with pytest.raises(InvalidArgument, match="the name of the user is empty"):
+            admin.create_acls(nobody, operations="read", topics="spelt")
+    for dry_run in (True, False):
+        with pytest.raises(Refused, match="spelt-0: ") as refused:
+            admin.reassign({("spelt", 0): [7]}, dry_run=dry_run)
+        assert refused.value.code == Code.INVALID_REPLICA_ASSIGNMENT
+    with pytest.raises(NotFound, match=r"a\\u001b\[2J"):
+        admin.describe_transaction("a\x1b[2J")
+    admin.delete_topic("spelt")

@@ -10,7 +10,9 @@ import typer
 from raftlog.admin.connected import connect
 from raftlog.admin.moves.plan import directories_of_items, plan_document, plan_of_items
 from raftlog.admin.moves.plan_files import read_plan, write_plan
+from raftlog.admin.moves.survey import survey_partitions
 from raftlog.admin.queries.partitions import parse_numbers
+from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.ids import TopicPartition
 from raftlog.text.display import counted
@@ -25,7 +27,6 @@ from .command import app
 if TYPE_CHECKING:
     from raftlog.admin.moves.placement import Assignment
     from raftlog.admin.moves.results import Move, PlanStatus
-    from raftlog.admin.moving import MoveAdmin
 
 
 @command(app, "reassign")
@@ -88,9 +89,9 @@ def reassign(
                 return show_ongoing(session, ongoing)
             target = {key_of(move): move.replicas_after for move in ongoing}
         if not (execute or verify or watch):
-            return show_plan(session, admin, target)
+            return show_plan(session, target)
         if save_current is not None:
-            changes = admin.reassign(target, dry_run=True, on_error=lambda *_: None)  # Missing partitions are reported below.
+            changes = admin.reassign(target, dry_run=True, on_error=lambda *_: None)  # The errors are reported below.
             write_plan(save_current, plan_document({key_of(move): move.replicas for move in changes}))
         if execute:
             failed: dict[TopicPartition, ClientError] = {}
@@ -111,13 +112,13 @@ def show_ongoing(session: CommandSession, moves: list[Move]) -> int:
     return 0
 
 
-def show_plan(session: CommandSession, admin: MoveAdmin, plan: Assignment) -> int:
-    before = dict(plan)
-    moves = admin.reassign(plan, dry_run=True, on_error=lambda key, _missing: before.update({key: ()}))
+def show_plan(session: CommandSession, plan: Assignment) -> int:
+    with Brokers(session) as brokers:
+        current = survey_partitions(brokers).assignment
     if session.as_json:
         print_json(plan_document(plan))
         return 0
-    before |= {key_of(move): move.replicas for move in moves}
+    before = {key: current.get(key, ()) for key in plan}
     adding = {key: [node for node in plan[key] if node not in before[key]] for key in plan}
     rows = [key._asdict() | {"replicas": before[key], "planned": plan[key], "adding": adding[key]} for key in sorted(plan)]
     print_rows(["topic", "partition", "replicas", "planned", "adding"], rows)

@@ -6,12 +6,13 @@ import contextlib
 from collections.abc import Collection, Mapping, Sequence
 from typing import TypeAlias
 
-from raftlog.client.brokers import Brokers
+from raftlog.client.brokers import NO_PARTITION, Brokers
 from raftlog.client.errors import ClientError, Refused
 from raftlog.client.progress import OnProgress, Progress
 from raftlog.codes import Code
 from raftlog.ids import TopicPartition
 
+from ..queries.cluster import knows_fenced_brokers, registered_brokers
 from ..queries.log_dirs import move_to_directories
 from ..queries.partitions import PATTERN_CHARACTERS, Choice, find_partitions
 from ..queries.reassignments import alter_reassignments
@@ -48,6 +49,22 @@ def start(
         if throttled and not is_moving:
             with contextlib.suppress(ClientError):
                 throttles.remove({key.topic for key in throttled})
+    return problems
+
+
+def foreseen(brokers: Brokers, found: Survey, changes: Assignment) -> dict[TopicPartition, ClientError]:
+    """Return the errors that `start` would get for missing partitions and for brokers that are not registered. Nothing is changed."""
+    unknown = {node for replicas in changes.values() for node in replicas} - found.racks.keys()
+    if unknown:  # A broker that is down may get replicas. Older clusters name it only as a replica.
+        unknown -= {broker.broker_id for broker in registered_brokers(brokers)}
+        if not knows_fenced_brokers(brokers):
+            unknown -= {node for replicas in found.assignment.values() for node in replicas}
+    problems: dict[TopicPartition, ClientError] = {}
+    for key, replicas in changes.items():
+        if key not in found.assignment:
+            problems[key] = NO_PARTITION
+        elif absent := unknown.intersection(replicas):
+            problems[key] = Refused(Code.INVALID_REPLICA_ASSIGNMENT, f"broker {min(absent)} is not registered")
     return problems
 
 
