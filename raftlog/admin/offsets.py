@@ -105,7 +105,7 @@ class OffsetAdmin(Connected):
             outcomes = {partition_of(key): _offset_of(limit) for key, limit in partitions.items()}
         elif before_time is not None:
             time_ms = past_timestamp(before_time, "before_time", instead='before_offset="latest"')
-            outcomes = _offsets_before(self._brokers, choose(self._brokers, partitions), time_ms)
+            outcomes = offsets_before(self._brokers, choose(self._brokers, partitions), time_ms)
         else:
             offset = _offset_of(before_offset)
             outcomes = dict.fromkeys(choose(self._brokers, partitions), offset)
@@ -127,7 +127,7 @@ def _offset_of(limit: object) -> int:
     return limit
 
 
-def _offsets_before(brokers: Brokers, partitions: Sequence[TopicPartition], time_ms: int) -> dict[TopicPartition, int | ClientError]:
+def offsets_before(brokers: Brokers, partitions: Sequence[TopicPartition], time_ms: int) -> dict[TopicPartition, int | ClientError]:
     """Return the offset of the first record at or after `time_ms` in each partition, or the partition's end if all records are older."""
     ends = list_offsets(brokers, dict.fromkeys(partitions, LATEST))  # First, so that records that arrive during the search are kept.
     found = list_offsets(brokers, {key: time_ms for key, end in ends.items() if isinstance(end, OffsetAt)})

@@ -10,12 +10,13 @@ from typing import Annotated, Final
 
 import typer
 
-from raftlog.admin.arguments import EPOCH, MILLISECOND, past_timestamp
+from raftlog.admin.arguments import past_timestamp, successes
 from raftlog.admin.connected import connect
 from raftlog.admin.moves.plan_files import read_plan
-from raftlog.admin.offsets import Limit, OffsetAdmin
+from raftlog.admin.offsets import Limit, OffsetAdmin, offsets_before
 from raftlog.admin.queries.configs import TOPIC, Resource, parse_changes
 from raftlog.admin.topics import TopicAdmin
+from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.ids import TopicPartition
 from raftlog.text.display import counted
@@ -28,7 +29,6 @@ from ...terminal.output import confirm, progress_bar
 from .command import app, parse_assignment
 
 HIGH_WATERMARK: Final = -1
-TIME_MS_MAX: Final = 253_402_300_799_999  # The end of the year 9999 in UTC, which is the last datetime.
 
 
 @command(app, "alter")
@@ -102,14 +102,16 @@ def delete_records(
     fixed, anywhere = parse_offsets(offsets or [])
     time_ms = None if before is None else past_timestamp(before, "--before", instead="--all")
     failed: dict[TopicPartition, ClientError] = {}
-    with connect(OffsetAdmin, session) as admin:
+    with Brokers(session) as brokers:
+        admin = connect(OffsetAdmin, brokers)
         plan = plan_of_json(file) if file is not None else plan_of_options(admin.list_partitions(chosen), fixed, anywhere)
+        if time_ms is not None:  # Before the question, so that records which arrive while it is open are kept.
+            plan = successes(offsets_before(brokers, list(plan), time_ms), failed.__setitem__)
         confirm(f"Delete records of {counted(len(plan), 'partition')}?", yes=yes)
         limits: dict[TopicPartition, Limit] = {key: "latest" if offset == HIGH_WATERMARK else offset for key, offset in plan.items()}
         with progress_bar(total=len(plan)) as move:
             starts = admin.delete_records(
-                limits if before is None else list(plan),
-                before_time=None if time_ms is None else EPOCH + min(time_ms, TIME_MS_MAX) * MILLISECOND,
+                limits,
                 progress=lambda progress: move(progress.completed or 0, progress.text),
                 on_error=failed.__setitem__,
             )

@@ -7,8 +7,11 @@ from pathlib import Path
 
 import pytest
 from command_line import CommandLine, produce, unique
+from raftlog_cli.command import CommandSession
 from raftlog_cli.commands.records.printer import Printer
+from raftlog_cli.commands.topics import changes
 
+from raftlog import Admin
 from raftlog.client.session import Session
 from raftlog.ids import TopicPartition
 from raftlog.records.reader import Reader, Selection
@@ -84,6 +87,16 @@ def test_delete_records(cli: CommandLine, tmp_path: Path) -> None:
     cli("topics", "delete-records", topic, "--before", "9999-12-31T23:59:59-12:00")
     assert cli("topics", "delete-records", topic, "--all").count("20") == 3
     assert cli.errors("topics", "delete-records", "nowhere", "--all") == ["no such topic: 'nowhere'"]
+
+
+def test_records_that_arrive_during_the_question_are_kept(cli: CommandLine, monkeypatch: pytest.MonkeyPatch) -> None:
+    topic = unique("asked")
+    cli("topics", "create", "--if-not-exists", topic, "-p", "1", "-c", "retention.ms=-1")
+    produce(cli.cluster, topic, {0: 3}, first_ms=FIRST_MS)
+    monkeypatch.setattr(changes, "confirm", lambda *_, **__: produce(cli.cluster, topic, {0: 2}, first_ms=FIRST_MS))
+    with Admin(cli.cluster.bootstrap_servers, timeout_s=60) as admin:
+        assert changes.delete_records(CommandSession(cli.cluster.bootstrap_servers, timeout_s=60), [topic], before="2100-01-01") == 0
+        assert [record.offset for record in admin.consume(topic)] == [3, 4]
 
 
 def test_consume_reports_deleted_records(cli: CommandLine, capfd: pytest.CaptureFixture[str]) -> None:
