@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterable
-from typing import TypeAlias
+from typing import Final, TypeAlias
 
 from raftlog.config.ignored import FORMER
 from raftlog.config.node import KEYS, Settings, listener_key
@@ -19,6 +19,9 @@ from raftlog.core.metadata.records import RESOURCE_BROKER
 from raftlog.errors import RaftlogError
 
 Reconfigure: TypeAlias = Callable[[Settings], None]
+
+# A move sets these on a broker to recognize its own throttle later. The throttle works, so a warning would mislead.
+THROTTLE_MARKS: Final = frozenset({"leader.replication.throttled.replicas", "follower.replication.throttled.replicas"})
 
 logger = logging.getLogger(__name__)
 
@@ -55,7 +58,7 @@ class DynamicSettings:
         if self._resources.isdisjoint(delta.changed_configs):
             return
         configs = self.configs(image)
-        self._log_ignored({**configs.common, **configs.own})
+        self._log_ignored({*configs.common, *configs.own} - THROTTLE_MARKS)
         before, self.current = self.current, configs.in_force()
         if self.current == before:
             return

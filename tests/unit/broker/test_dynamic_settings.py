@@ -73,6 +73,7 @@ def test_settings_without_an_effect_are_logged_once(caplog: pytest.LogCaptureFix
     metadata = Metadata(DynamicSettings(dataclasses.replace(STATIC, ignored={"num.io.threads": "8", "host.name": "h", "broker.id": "1"})))
     for name in ("num.io.threads", "num.network.threads", "num.network.threads"):
         metadata.set("", name, "5")
+    metadata.set("1", "leader.replication.throttled.replicas", "0:5")
     prefix = "ignoring Kafka settings that have no effect in raftlog: "
     assert [record.getMessage() for record in caplog.records] == [
         f"{prefix}broker.id, host.name (now listeners), num.io.threads",
