@@ -89,7 +89,7 @@ def command(app: typer.Typer, name: str, *examples: str, is_local: bool = False)
 
 
 def make_session(given: Given) -> CommandSession:
-    """The session of a command. An option counts more than a variable, and a variable more than the profile that is in use.
+    """The session of a command. An option overrides a variable, and a variable overrides the profile that is in use.
 
     The client properties also say where the cluster is, unless an option does. Raises ClientError.
     """

@@ -242,14 +242,14 @@ class ChaosRun:
         moments: dict[str, int] = {}  # The times of the first fault and of the last repair.
         for step in scenario.steps:
             self.sleep(step.after_s)
-            if not step.is_cure:
+            if not step.is_repair:
                 moments.setdefault("fault", time.monotonic_ns())
             try:
                 getattr(faults, f"do_{step.do}")(**step.arguments)
             except ClientError as error:
                 self._add_problems([f"{scenario.name}: {step.do} failed: {error}"])
                 break
-            if step.is_cure:
+            if step.is_repair:
                 moments["cure"] = time.monotonic_ns()
         measured_ns = moments.get(scenario.measure, began_ns)
         faults.heal_all()

@@ -34,7 +34,7 @@ DIRECTIONS: Final = ("both", "out", "in")
 MEASURES: Final = ("fault", "cure")
 
 ACTIONS: Final = tuple(name.removeprefix("do_") for name in vars(Faults) if name.startswith("do_"))
-CURES: Final = frozenset({"start", "resume", "heal", "elect", "wait", "wait_moved", "repair_disks"})
+REPAIRS: Final = frozenset({"start", "resume", "heal", "elect", "wait", "wait_moved", "repair_disks"})
 RELEASE_CHANGES: Final = frozenset({"upgrade", "downgrade"})
 ISOLATING: Final = frozenset({"pause", "cut", "slow"})
 
@@ -48,8 +48,8 @@ class Step:
     arguments: Mapping[str, Any] = field(default_factory=dict)
 
     @property
-    def is_cure(self) -> bool:
-        return self.do in CURES
+    def is_repair(self) -> bool:
+        return self.do in REPAIRS
 
 
 @dataclass(frozen=True, slots=True)

@@ -21,7 +21,7 @@ class Hidden(NamedTuple):
     """Why something can't be shown, and the command or setting that changes it."""
 
     text: str
-    cure: str
+    fix: str
 
 
 async def seen(request: Request, name: Hashable, function: Callable[..., T], *arguments: Any, operation: str = "describe") -> T | Hidden:

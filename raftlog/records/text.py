@@ -182,7 +182,7 @@ def records_of_csv(
     """
     refuse = None if rejects is None else lambda row, problem: rejects.add(csv_line(row), str(problem))
     try:
-        table = Table(lines, options, note=note, cure=ENCODING_FIX, refuse=refuse)
+        table = Table(lines, options, note=note, fix=ENCODING_FIX, refuse=refuse)
         if rejects is not None:
             rejects.begin(table.names)
         if key_column is not None and key_column not in table.names and table.names:

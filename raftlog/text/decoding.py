@@ -14,7 +14,7 @@ from typing import BinaryIO, Final, NamedTuple
 
 from .file_kinds import kind_of
 
-CURE: Final = "save the file as UTF-8"
+FIX: Final = "save the file as UTF-8"
 CHUNK_BYTES: Final = 64 * 1024
 UNITS_MIN: Final = 8  # UTF-16 without a mark and without line ends is recognised from this length.
 
@@ -40,17 +40,17 @@ MARKS: Final = {  # UTF-32 comes first, because its mark begins with the one of 
 }
 
 
-def read_text(path: str | PathLike[str], *, fallback: str | None = None, cure: str = CURE) -> str:
+def read_text(path: str | PathLike[str], *, fallback: str | None = None, fix: str = FIX) -> str:
     """Return the text of a file like `decode`. Raises OSError, NotText."""
     with open(path, "rb") as file:
-        return decode(file.read(), str(path), fallback=fallback, cure=cure)
+        return decode(file.read(), str(path), fallback=fallback, fix=fix)
 
 
-def decode(data: bytes, name: str, *, fallback: str | None = None, cure: str = CURE) -> str:
+def decode(data: bytes, name: str, *, fallback: str | None = None, fix: str = FIX) -> str:
     r"""Return the text, without a byte order mark. All line ends become \n.
 
     What is neither UTF-8 nor UTF-16 is decoded with `fallback` if there is one, such as "latin-1". Raises NotText, which begins with
-    `name` and the line, and ends with `cure`.
+    `name` and the line, and ends with `fix`.
     """
     kind = kind_of(data)
     if kind is not None:
@@ -61,12 +61,12 @@ def decode(data: bytes, name: str, *, fallback: str | None = None, cure: str = C
     except UnicodeDecodeError as error:
         if fallback is None or encoding != UTF_8:
             before = error.object[: error.start].decode(encoding.name, errors="replace")
-            raise NotText(f"{name}, line {_with_newlines(before).count(chr(10)) + 1}: {reason_of(error)}; {cure}") from None
+            raise NotText(f"{name}, line {_with_newlines(before).count(chr(10)) + 1}: {reason_of(error)}; {fix}") from None
         text = data.decode(fallback)
     text = _with_newlines(text)
     if "\0" in text:
         line = text.count("\n", 0, text.index("\0")) + 1
-        raise NotText(f"{name}, line {line}: it has a zero byte, so it is not text, or it is in another encoding; {cure}")
+        raise NotText(f"{name}, line {line}: it has a zero byte, so it is not text, or it is in another encoding; {fix}")
     return text
 
 
@@ -137,12 +137,12 @@ def lines_of(source: BinaryIO, *, encoding: str | None = None) -> Iterator[bytes
     return chain([line + end, rest] if rest else [line + end], source)  # As fast as the source.
 
 
-def decode_line(line: bytes, place: str, *, cure: str = CURE) -> str:
+def decode_line(line: bytes, place: str, *, fix: str = FIX) -> str:
     """Return the text of a line in UTF-8. Raises NotText, which begins with `place`."""
     try:
         return line.decode()
     except UnicodeDecodeError as error:
-        raise NotText(f"{place}: {reason_of(error)}; {cure}") from None
+        raise NotText(f"{place}: {reason_of(error)}; {fix}") from None
 
 
 def _lines_of_mac(text: bytes) -> Iterator[bytes]:

@@ -7,7 +7,7 @@ import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain
 
-from .decoding import CURE, decode_line
+from .decoding import FIX, decode_line
 from .table_layout import FIELD_CHARS_MAX, SEPARATORS, Ahead, Options, TableProblem, listed, place_of, problem_of, recognise
 
 
@@ -20,7 +20,7 @@ class Table:
         options: Options,
         *,
         note: Callable[[str], None],
-        cure: str = CURE,
+        fix: str = FIX,
         refuse: Callable[[list[str], TableProblem], None] | None = None,
     ) -> None:
         """`lines` are in UTF-8. `note` gets what the user should know about the table. `refuse` gets the rows that do not fit the columns;
@@ -28,7 +28,7 @@ class Table:
         """
         self._refuse, self._note = refuse, note
         csv.field_size_limit(FIELD_CHARS_MAX)
-        text = _lines_with_newlines(_decoded(lines, cure))
+        text = _lines_with_newlines(_decoded(lines, fix))
         ahead = Ahead(text)
         self._layout = recognise(ahead, options)
         self._may_be_short = options.may_be_short
@@ -96,7 +96,7 @@ class Table:
         return f"it has {count}, separated by {separator}, for {len(names)} column{'s' if len(names) > 1 else ''} ({listed(names)})"
 
 
-def _decoded(lines: Iterable[bytes], cure: str) -> Iterator[str]:
+def _decoded(lines: Iterable[bytes], fix: str) -> Iterator[str]:
     number = 0
     line = b""
     try:
@@ -104,7 +104,7 @@ def _decoded(lines: Iterable[bytes], cure: str) -> Iterator[str]:
             number += 1
             yield line.decode() if line[-3:] != b"\r\r\n" else line[:-3].decode() + "\n"  # Python's `csv` writes these on Windows.
     except UnicodeDecodeError:
-        decode_line(line, f"line {number}", cure=cure)
+        decode_line(line, f"line {number}", fix=fix)
 
 
 def _lines_with_newlines(text: Iterator[str]) -> Iterator[str]:

@@ -139,8 +139,8 @@ def check_unit(number: int, wanted: str = MILLISECONDS) -> None:
         moment = datetime.fromtimestamp(number / per_second, UTC)
     except (ValueError, OverflowError, OSError):
         raise ValueError(f"{number} is not a time in {wanted}: it is after the year 9999") from None
-    cure = number * UNITS_OF_NUMBERS[wanted][0] // per_second
-    raise ValueError(f"{number} is in {found} ({moment:%Y-%m-%dT%H:%M:%SZ}): give {wanted}, {cure}")
+    converted = number * UNITS_OF_NUMBERS[wanted][0] // per_second
+    raise ValueError(f"{number} is in {found} ({moment:%Y-%m-%dT%H:%M:%SZ}): give {wanted}, {converted}")
 
 
 def parse_duration(text: str) -> int:

@@ -24,6 +24,7 @@ COLUMNS: Final = ("user", "permission", "operation", "type", "name", "host")
 
 UserArgument = Annotated[str, typer.Argument(metavar="USER", help="The user's name, or '*' for everybody.")]
 OperationArguments = Annotated[list[str], typer.Argument(metavar="OPERATION", help=f"One or more of {', '.join(OPERATIONS)}.")]
+UserOption = Annotated[str | None, typer.Option("--user", "-u", metavar="USER", help="Only ACLs that name this user.")]
 TopicOption = Annotated[
     list[str] | None,
     typer.Option("--topic", "-t", metavar="TOPIC", help="A topic, or 'orders-*' for all with this prefix.", autocompletion=complete_topic),
@@ -39,7 +40,7 @@ HostOption = Annotated[str | None, typer.Option("--host", metavar="IP", help="On
 @command(app, "list", "acls list --user alice", "acls list --topic orders")
 def list_acls(
     session: CommandSession,
-    user: Annotated[str | None, typer.Option("--user", "-u", metavar="USER", help="Only ACLs that name this user.")] = None,
+    user: UserOption = None,
     topic: TopicOption = None,
     group: GroupOption = None,
     transactional_id: TransactionOption = None,
@@ -100,7 +101,7 @@ command(app, "deny", "acls deny bob all --topic salaries")(
 @command(app, "remove", "acls remove --user alice --topic orders", "acls remove --user bob --yes")
 def remove(
     session: CommandSession,
-    user: Annotated[str | None, typer.Option("--user", "-u", metavar="USER", help="Only ACLs that name this user.")] = None,
+    user: UserOption = None,
     topic: TopicOption = None,
     group: GroupOption = None,
     transactional_id: TransactionOption = None,

@@ -113,14 +113,23 @@ def _with_epochs(group: Fields, kind: str, members: tuple[Member, ...], coordina
     )
 
 
+def _member(member: Fields, **assignment: Any) -> Member:
+    """Return a member of a consumer, share or streams group. Those of share groups have no instance id."""
+    return Member(
+        member_id=member.member_id,
+        client_id=member.client_id,
+        host=member.client_host,
+        instance_id=getattr(member, "instance_id", None),
+        rack=member.rack_id,
+        epoch=member.member_epoch,
+        **assignment,
+    )
+
+
 def _share_group(group: Fields, coordinator: tuple[int, str]) -> GroupDescription:
     members = tuple(
-        Member(
-            member_id=member.member_id,
-            client_id=member.client_id,
-            host=member.client_host,
-            rack=member.rack_id,
-            epoch=member.member_epoch,
+        _member(
+            member,
             assigned=_owned(member.assignment),
             subscribed=tuple(member.subscribed_topic_names or ()),
         )
@@ -138,13 +147,8 @@ def _streams_group(group: Fields, coordinator: tuple[int, str]) -> GroupDescript
         return tuple(sorted(TopicPartition(topic, number) for topic, numbers in topics for number in numbers))
 
     members = tuple(
-        Member(
-            member_id=member.member_id,
-            client_id=member.client_id,
-            host=member.client_host,
-            instance_id=member.instance_id,
-            rack=member.rack_id,
-            epoch=member.member_epoch,
+        _member(
+            member,
             assigned=read_by(member.assignment),
             target=read_by(member.target_assignment),
         )
@@ -155,13 +159,8 @@ def _streams_group(group: Fields, coordinator: tuple[int, str]) -> GroupDescript
 
 def _consumer_group(group: Fields, coordinator: tuple[int, str]) -> GroupDescription:
     members = tuple(
-        Member(
-            member_id=member.member_id,
-            client_id=member.client_id,
-            host=member.client_host,
-            instance_id=member.instance_id,
-            rack=member.rack_id,
-            epoch=member.member_epoch,
+        _member(
+            member,
             assigned=_owned(member.assignment),
             target=_owned(member.target_assignment),
             subscribed=tuple(member.subscribed_topic_names or ()),

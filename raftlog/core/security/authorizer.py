@@ -1,6 +1,6 @@
 """Decides by the cluster's ACLs what a principal may do.
 
-The rules are those of Kafka's StandardAuthorizer. An ACL that denies counts more than any that allow. A principal without a
+The rules are those of Kafka's StandardAuthorizer. An ACL that denies overrides any that allow. A principal without a
 matching ACL may do nothing, except on resources without any ACL if `allow.everyone.if.no.acl.found` is set. Super users may do
 everything. Decisions are kept until an ACL changes, so that most of them need two look-ups, however many ACLs there are.
 Source: KIP-11, KIP-290, KIP-679; Kafka's StandardAuthorizerData.

@@ -318,7 +318,7 @@ def test_a_wrong_setting_is_reported_with_its_source(tmp_path: Path, capsys: pyt
 def test_common_options_work_before_and_after_the_command(tmp_path: Path, closed_port: int, capsys: pytest.CaptureFixture[str]) -> None:
     server, config = f"127.0.0.1:{closed_port}", tmp_path / "client.properties"
     config.write_text("bootstrap.servers=127.0.0.1:1\n")
-    options = ["-b", server, "--client-config", str(config), "--timeout", "0.1"]  # -b counts more than the file, wherever it is.
+    options = ["-b", server, "--client-config", str(config), "--timeout", "0.1"]  # -b overrides the file, wherever it is.
     for command in (["topics", "create", "t", "-c", "retention.ms=1"], ["topics", "list"], ["cluster", "features"], ["acls", "list"]):
         for before in range(len(options) // 2 + 1):
             for between in range(before, len(options) // 2 + 1):

@@ -74,7 +74,7 @@ def test_a_truststore_without_a_whole_certificate_is_refused(tmp_path: Path) -> 
 
 
 @pytest.mark.parametrize(("magic", "kind"), [(b"\xfe\xed\xfe\xed", "JKS"), (b"\xce\xce\xce\xce", "JCEKS")])
-def test_javas_own_keystores_are_refused_with_the_cure(tmp_path: Path, magic: bytes, kind: str) -> None:
+def test_javas_own_keystores_are_refused_with_the_fix(tmp_path: Path, magic: bytes, kind: str) -> None:
     (tmp_path / "store.jks").write_bytes(magic + bytes(50))
     for setting in ("ssl.keystore", "ssl.truststore"):
         with pytest.raises(

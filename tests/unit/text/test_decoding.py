@@ -32,14 +32,14 @@ def test_the_users_encoding_may_have_a_mark(encoding):
     assert list(lines_of(io.BytesIO(b"K\xe4se\n"), encoding="latin-1")) == ["Käse\n".encode()]
 
 
-def test_other_bytes_are_refused_with_the_line_and_the_cure(tmp_path):
+def test_other_bytes_are_refused_with_the_line_and_the_fix(tmp_path):
     path = tmp_path / "a.csv"
     path.write_bytes("id\r\n1\r\n2\r\nKäse\r\n".encode("latin-1"))
     with pytest.raises(NotText, match=r"a\.csv, line 4: the byte 0xe4 is not UTF-8; save the file as UTF-8$"):
         read_text(path)
     assert read_text(path, fallback="latin-1") == "id\n1\n2\nKäse\n"
     with pytest.raises(NotText, match=r"^line 3: the byte 0xe4 is not UTF-8; use --encoding$"):
-        decode_line("Käse".encode("latin-1"), "line 3", cure="use --encoding")
+        decode_line("Käse".encode("latin-1"), "line 3", fix="use --encoding")
 
 
 @pytest.mark.parametrize("data", [b"a\nb\0c", "a\nb".encode("utf-16") + b"\0", b"\x1f\x8b\x08\0\0", b"PK\x03\x04abc"])

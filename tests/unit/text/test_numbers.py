@@ -10,8 +10,8 @@ from raftlog.text.numbers import config_value, parse_size, plain_number
 def test_numbers() -> None:
     texts = {"5": "5", " -5\n": "-5", "1_000": "1000", "1,000,000": "1000000", "1.234": "1.234", "1e3": "1e3", "x,y": "x,y", "": ""}
     assert {text: plain_number(text) for text in texts} == texts
-    for text, cure in (("1,000", "write 1000 or 1$"), ("1,5", "write 1.5$")):
-        with pytest.raises(ValueError, match=cure):
+    for text, fix in (("1,000", "write 1000 or 1$"), ("1,5", "write 1.5$")):
+        with pytest.raises(ValueError, match=fix):
             plain_number(text)
 
 

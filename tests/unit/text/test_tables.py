@@ -89,7 +89,7 @@ def test_rows(text, rows):
         ("i\0d,name\n", "line 1 has a zero byte"),
     ],
 )
-def test_what_is_not_certain_is_refused_with_the_cure(text, reason):
+def test_what_is_not_certain_is_refused_with_the_fix(text, reason):
     with pytest.raises(TableProblem) as caught:
         read(text)
     assert str(caught.value).startswith(reason)

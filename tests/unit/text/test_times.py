@@ -1,4 +1,4 @@
-"""Times and durations as people write them: the right time, or the reason and the cure."""
+"""Times and durations as people write them: the right time, or the reason and the fix."""
 
 from __future__ import annotations
 
