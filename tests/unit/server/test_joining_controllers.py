@@ -8,7 +8,7 @@ import dataclasses
 from pathlib import Path
 
 import pytest
-from test_node import TIMEOUT_MS, ask, create, running, settings
+from whole_node import TIMEOUT_MS, ask, create, running, settings
 
 from raftlog.config.loading import load
 from raftlog.config.node import Settings

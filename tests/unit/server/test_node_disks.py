@@ -1,0 +1,196 @@
+"""Whole nodes whose disks fail, vanish or are replaced, and the acceptance of new disks."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import dataclasses
+import os
+import shutil
+from pathlib import Path
+
+import pytest
+from whole_node import TIMEOUT_MS, ask, create, environment, fetch_values, produce, running, settings
+
+from raftlog.errors import RaftlogError, StorageError
+from raftlog.ids import TopicPartition
+from raftlog.protocol.messages import ApiKey
+from raftlog.server.node import Node
+from raftlog.storage import inventory
+from raftlog.storage.files import OsFiles
+
+
+def test_a_node_goes_on_without_a_failed_directory_and_uses_it_again_after_a_restart(tmp_path: Path) -> None:
+    """The directory is moved away, and a file takes its place."""
+    disk, away = tmp_path / "b", tmp_path / "away"
+    node_settings = settings(tmp_path, log_dirs=f"{tmp_path}/a,{disk}", replica_high_watermark_checkpoint_interval_ms="20")
+
+    async def main() -> None:
+        async with running(node_settings) as node:
+            assert node.logs is not None
+            for topic in ("kept", "lost"):
+                await create(node, topic)
+                assert await produce(node, topic, b"one") == 0
+            assert TopicPartition("lost", 0) in node.logs.directories[1].logs
+            disk.rename(away)
+            disk.write_text("not a directory")
+            with contextlib.suppress(AssertionError):  # If the node has not noticed yet, this makes it write a checkpoint.
+                await produce(node, "lost", b"two")
+            await node.metadata.wait_for(lambda image: image.topics["lost"].partitions[0].leader == -1, timeout_ms=60_000)
+            assert [directory.path for directory in node.logs.offline] == [str(disk)]
+            assert await produce(node, "kept", b"two") == 1 and not node.failed.done()
+        async with running(node_settings) as node:  # The disk is still out of reach.
+            assert await produce(node, "kept", b"three") == 2
+            assert node.image.topics["lost"].partitions[0].leader == -1
+        disk.unlink()
+        away.rename(disk)
+        async with running(node_settings) as node:
+            assert await fetch_values(node, "kept") == [b"one", b"two", b"three"]
+            assert (await fetch_values(node, "lost"))[0] == b"one"
+
+    asyncio.run(main())
+
+
+def test_the_only_copy_waits_for_its_disk_and_needs_no_consent_when_it_is_back(tmp_path: Path) -> None:
+    both = settings(tmp_path, log_dirs=f"{tmp_path}/a,{tmp_path}/b")
+
+    async def main() -> None:
+        async with running(both) as node:
+            for topic in ("kept", "lost"):
+                await create(node, topic)
+                assert await produce(node, topic, b"one") == 0
+        async with running(dataclasses.replace(both, log_dirs=(f"{tmp_path}/a",))) as node:
+            assert await produce(node, "kept", b"two") == 1
+            assert node.image.topics["lost"].partitions[0].leader == -1 and not (tmp_path / "a" / "lost-0").exists()
+        async with running(dataclasses.replace(both, log_dirs=(*both.log_dirs, f"{tmp_path}/added"))) as node:
+            assert await fetch_values(node, "lost") == [b"one"]
+
+    asyncio.run(main())
+
+
+def test_an_old_copy_of_a_disk_does_not_lead_without_consent(tmp_path: Path) -> None:
+    both = settings(tmp_path, log_dirs=f"{tmp_path}/a,{tmp_path}/b", log_flush_interval_messages="1")
+
+    async def main() -> None:
+        async with running(both) as node:
+            for topic in ("kept", "old"):
+                await create(node, topic)
+                assert await produce(node, topic, b"one") == 0
+        shutil.copytree(tmp_path / "b", tmp_path / "copy")
+        async with running(both) as node:
+            assert await produce(node, "old", b"two") == 1
+        shutil.rmtree(tmp_path / "b")
+        (tmp_path / "copy").rename(tmp_path / "b")
+        for _ in range(2):  # A restart does not make the node forget it.
+            async with running(both) as node:
+                assert await fetch_values(node, "kept") == [b"one"]
+                assert node.image.topics["old"].partitions[0].leader == -1
+        async with running(both) as node:
+            await ask(node, ApiKey.ELECT_LEADERS, {"election_type": 1, "topic_partitions": None, "timeout": TIMEOUT_MS})
+            await node.metadata.wait_for(lambda image: image.topics["old"].partitions[0].leader == 1, timeout_ms=TIMEOUT_MS)
+            assert await fetch_values(node, "old") == [b"one"]
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("place", ["data", "metadata"])
+def test_the_only_controller_does_not_begin_again_without_its_metadata_log(tmp_path: Path, place: str) -> None:
+    node_settings = settings(tmp_path / "data", metadata_log_dir=str(tmp_path / place))
+    log = tmp_path / place / "__cluster_metadata-0"
+
+    async def main() -> None:
+        async with running(node_settings) as node:
+            await create(node, "events")
+            assert await produce(node, "events", b"one") == 0
+        log.rename(tmp_path / "away")
+        if place != "data":  # An acceptance from before the last start, which a mount has hidden.
+            (tmp_path / place / "raftlog-accept").touch()
+            os.utime(tmp_path / place / "raftlog-accept", (1, 1))
+        with pytest.raises(StorageError, match=r"has no metadata log.*raftlog disk accept"):
+            await Node(node_settings, environment()).start()
+        (tmp_path / "away").rename(log)
+        async with running(node_settings) as node:
+            assert await fetch_values(node, "events") == [b"one"]
+
+    asyncio.run(main())
+
+
+def test_a_start_that_fails_does_not_void_the_acceptance_of_the_metadata_directory(tmp_path: Path) -> None:
+    node_settings = settings(tmp_path / "data", metadata_log_dir=str(tmp_path / "metadata"))
+
+    async def main() -> None:
+        async with running(node_settings) as node:
+            await create(node, "events")
+        shutil.rmtree(tmp_path / "metadata" / "__cluster_metadata-0")
+        inventory.accept(OsFiles(), str(tmp_path / "metadata"))
+        async with await asyncio.start_server(print, "127.0.0.1", node_settings.voters[0].port):
+            with pytest.raises(RaftlogError, match="in use"):
+                await Node(node_settings, environment()).start()
+        async with running(node_settings):
+            assert not (tmp_path / "metadata" / "raftlog-accept").exists()
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("damage", ["shortened", "copy without an inventory", "vanished, then a new disk"])
+def test_a_log_that_has_lost_records_does_not_lead_without_consent(tmp_path: Path, damage: str) -> None:
+    both, disk = settings(tmp_path, log_dirs=f"{tmp_path}/a,{tmp_path}/b"), tmp_path / "b"
+
+    async def main() -> None:
+        async with running(both) as node:
+            for topic in ("kept", "lost"):
+                await create(node, topic)
+                assert await produce(node, topic, b"one") == 0
+        (disk / ".kafka_cleanshutdown").unlink()
+        if damage == "shortened":
+            next((disk / "lost-0").glob("*.log")).write_bytes(b"")
+        elif damage == "copy without an inventory":
+            (disk / "raftlog-directory.json").unlink()
+        else:
+            shutil.rmtree(disk / "lost-0")
+            async with running(both) as node:
+                await node.metadata.wait_for(lambda image: image.topics["lost"].partitions[0].directories[0].int == 2, timeout_ms=TIMEOUT_MS)
+            shutil.rmtree(disk)
+            disk.mkdir()
+            (disk / "raftlog-accept").touch()
+        async with running(both) as node:
+            assert await fetch_values(node, "kept") == [b"one"]
+            assert node.logs is not None and node.logs.standing.doubtful == {TopicPartition("lost", 0)}
+            assert node.image.topics["lost"].partitions[0].leader == -1
+
+    asyncio.run(main())
+
+
+def test_an_acceptance_on_a_bare_mount_point_does_not_outlast_the_next_start(tmp_path: Path) -> None:
+    both, disk = settings(tmp_path, log_dirs=f"{tmp_path}/a,{tmp_path}/b"), tmp_path / "b"
+
+    async def main() -> None:
+        async with running(both):
+            pass
+        shutil.rmtree(disk)
+        disk.mkdir()
+        (disk / "raftlog-accept").touch()
+        os.utime(disk / "raftlog-accept", (1, 1))
+        with pytest.raises(StorageError, match="raftlog disk accept"):
+            await Node(both, environment()).start()
+
+    asyncio.run(main())
+
+
+def test_disks_in_another_order_or_twice_are_refused_and_foreign_files_stay(tmp_path: Path) -> None:
+    both = settings(tmp_path, log_dirs=f"{tmp_path}/a,{tmp_path}/b")
+    (tmp_path / "a" / "to-delete").mkdir(parents=True)
+    foreign = [tmp_path / "a" / "to-delete" / "notes", tmp_path / "a" / "core-4711"]
+    for path in foreign:
+        path.write_text("mine")
+
+    async def main() -> None:
+        async with running(both) as node:
+            await create(node, "events")
+        assert all(path.exists() for path in foreign)
+        shutil.copytree(tmp_path / "b", tmp_path / "c")
+        for order, problem in (("ba", "the metadata log is in"), ("abc", "copies of one log directory")):
+            with pytest.raises(StorageError, match=problem):
+                await Node(dataclasses.replace(both, log_dirs=tuple(f"{tmp_path}/{name}" for name in order)), environment()).start()
+
+    asyncio.run(main())
