@@ -38,7 +38,8 @@ prepare_environment() {  # prepare_environment EXTRA...: install raftlog with th
       output=$("$python" -m venv "$directory" 2>&1) || { echo "$output" >&2; return 1; }  # Ctrl-C ends this script here, without a traceback.
     fi
     echo "installing raftlog and its packages for $* into $directory; this takes a minute" >&2
-    (set -o pipefail && "$directory/bin/python" -m pip install --disable-pip-version-check --progress-bar off --editable ".[$(IFS=,; echo "$*")]" | show_progress) || return
+    # Python compiles a module at its first import. Most modules of the packages are never imported.
+    (set -o pipefail && "$directory/bin/python" -m pip install --disable-pip-version-check --progress-bar off --no-compile --editable ".[$(IFS=,; echo "$*")]" | show_progress) || return
     touch "${stamps[@]}"
   fi
   # shellcheck disable=SC1091
