@@ -12,6 +12,7 @@ from raftlog.client.errors import ClientError
 
 from .command import CommandSession
 from .outcomes import Outcome, report
+from .terminal.output import print_warning
 
 OPERATION_NAMES: Final = ("set", "unset", "append", "subtract")
 
@@ -23,7 +24,7 @@ def change(session: CommandSession, resources: Sequence[Resource], changes: Sequ
     }
     failed: dict[str, ClientError] = {}
     with connect(ConfigAdmin, session) as admin:
-        admin.alter_configs(
+        unknown = admin.alter_configs(
             resources[0].kind,
             [resource.fields["name"] for resource in resources],
             configs=given[SET],
@@ -33,6 +34,8 @@ def change(session: CommandSession, resources: Sequence[Resource], changes: Sequ
             validate_only=validate_only,
             on_error=failed.__setitem__,
         )
+    for name in unknown:
+        print_warning(f"raftlog: there is no config {name!r}; check its spelling")
     made = [{"name": each.name, "operation": OPERATION_NAMES[each.operation], "value": each.value} for each in changes]
     verb = "could alter" if validate_only else "altered"
     return report(

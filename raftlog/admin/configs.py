@@ -89,23 +89,24 @@ class ConfigAdmin(Connected):
         subtract: Mapping[str, ConfigValue] | None = None,
         validate_only: bool = False,
         on_error: OnError[str] | None = None,
-    ) -> None:
+    ) -> list[str]:
         """Change some configs of one resource or of several, see `describe_configs`. All other configs stay as they are.
 
         `configs` are set, and their values may have units, such as `"7d"` or `"1GiB"`. Those in `unset` return to their defaults.
         `append` and `subtract` add items to lists and remove them. A resource gets all changes or none. All resources are tried. Then
         the first failure is raised, or each one is passed to `on_error` with the resource's name.
 
-        A name in `unset` need not be set. If a topic, group or subscription can't have a config of that name, the failure is NotFound.
+        A name in `unset` need not be set. The result lists those that are no config of a topic, group or subscription, and so may be misspelt.
         """
         resources = [_resource_of(kind, each) for each in (name if isinstance(name, Iterable) and not isinstance(name, str | bytes) else [name])]
         values = ((SET, configs), (APPEND, append), (SUBTRACT, subtract))
         changes = [Change(key, operation, text) for operation, given in values for key, text in config_texts(given).items()]
         changes = requests.checked([*changes, *(Change(key, DELETE, None) for key in names_of(unset, "name of a config"))])
-        misspelt = requests.unknown_names(self._brokers, resources, [change.name for change in changes if change.operation == DELETE])
-        wanted = {resource: changes for resource in resources if resource not in misspelt}
-        outcomes = dict.fromkeys(resources) | misspelt | requests.alter_configs(self._brokers, wanted, validate_only=validate_only)
+        removed = [change.name for change in changes if change.operation == DELETE]
+        unknown = requests.unknown_names(self._brokers, resources[0], removed) if resources else []
+        outcomes = requests.alter_configs(self._brokers, dict.fromkeys(resources, changes), validate_only=validate_only)
         successes(outcomes, None if on_error is None else lambda resource, error: on_error(resource.fields["name"], error))
+        return unknown
 
 
 def plain_documentation(documentation: str) -> str:

@@ -7,9 +7,9 @@ from collections.abc import Mapping
 from dataclasses import astuple, dataclass
 from typing import Final
 
-from raftlog.client.errors import InvalidArgument, NotFound
+from raftlog.client.errors import InvalidArgument
 from raftlog.client.wire import check
-from raftlog.codes import ApiKey, Code
+from raftlog.codes import ApiKey
 from raftlog.protocol.quotas import CLIENT_ID, IP, USER, QuotaKey
 
 from .arguments import Names, config_texts, names_of, one_name
@@ -57,12 +57,12 @@ class QuotaAdmin(Connected):
         quotas: Mapping[str, float | str] | None = None,
         unset: Names = (),
         validate_only: bool = False,
-    ) -> None:
+    ) -> list[str]:
         """Set `quotas` and remove those in `unset`, for a user, a client id, both, or an address. All changes are made, or none.
 
         `"*"` as a name means each one without a quota of its own. The quotas are `producer_byte_rate`, `consumer_byte_rate`,
         `request_percentage`, `controller_mutation_rate` and, for addresses, `connection_creation_rate`. Rates are per second and broker.
-        Byte rates may have units, such as `"10MiB"`. A quota in `unset` need not be set, but a name that is no quota raises NotFound.
+        Byte rates may have units, such as `"10MiB"`. The result lists the names in `unset` that are none of these quotas, and so may be misspelt.
         """
         entity = [{"entity_type": kind, "entity_name": None if name == ALL_OTHERS else name} for kind, name in owner_of(user, client_id, ip).items()]
         operations = [{"key": name, "value": float(quota_value(name, text)), "remove": False} for name, text in config_texts(quotas).items()]
@@ -71,12 +71,10 @@ class QuotaAdmin(Connected):
             raise InvalidArgument("name the owner with user, client_id or ip")
         if not operations:
             raise InvalidArgument("no changes are given")
-        unknown = {str(each["key"]) for each in operations if each["remove"]} - set(QuotaKey)
-        if unknown and (unknown := unknown - {quota.name for quota in self.list_quotas(user=user, client_id=client_id, ip=ip)}):
-            raise NotFound(Code.RESOURCE_NOT_FOUND, f"there is no quota {min(unknown)!r}; the quotas are {', '.join(QuotaKey)}")
         request = {"entries": [{"entity": entity, "ops": operations}], "validate_only": validate_only}
         (result,) = self._brokers.ask_controller(ApiKey.ALTER_CLIENT_QUOTAS, request, at_bootstrap=True).entries
         check(result.error_code, result.error_message)
+        return sorted({str(each["key"]) for each in operations if each["remove"]} - set(QuotaKey))
 
 
 def owner_of(user: str | None, client_id: str | None, ip: str | None) -> dict[str, str]:

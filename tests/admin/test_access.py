@@ -136,18 +136,14 @@ def test_a_forbidden_topic_is_not_called_missing(cluster: Cluster, admin: Admin,
     admin.delete_topic("hidden")
 
 
-def test_wrong_names_are_errors_and_change_nothing(admin: Admin) -> None:
+def test_wrong_names_are_reported(admin: Admin) -> None:
     admin.create_topic("spelt", partitions=1, configs={"retention.ms": 1000})
-    with pytest.raises(NotFound, match=r"topic spelt: there is no config 'segment\.mss'"):
-        admin.alter_configs("topic", "spelt", unset=["retention.ms", "segment.mss"])
-    assert admin.describe_topic("spelt").configs == {"retention.ms": "1000"}
-    for _ in range(2):
-        admin.alter_configs("topic", "spelt", unset=["retention.ms", "local.retention.ms"])
-        admin.alter_configs("group", "spelt", unset="consumer.session.timeout.ms")
-        admin.alter_configs("client-metrics", "spelt", unset="interval.ms")
-        admin.alter_quotas(user="spelt", unset="producer_byte_rate")
-    with pytest.raises(NotFound, match="there is no quota 'producer_rate'"):
-        admin.alter_quotas(user="spelt", unset="producer_rate")
+    assert admin.alter_configs("topic", "spelt", unset=["retention.ms", "segment.mss"]) == ["segment.mss"]
+    assert admin.describe_topic("spelt").configs == {}
+    assert admin.alter_configs("topic", "spelt", unset=["retention.ms", "local.retention.ms"]) == []
+    assert admin.alter_configs("group", "spelt", unset="consumer.session.timeout.ms") == []
+    assert admin.alter_configs("client-metrics", "spelt", unset="interval.ms") == []
+    assert admin.alter_quotas(user="spelt", unset=["producer_byte_rate", "producer_rate"]) == ["producer_rate"]
     for nobody in ("", "User:"):
         with pytest.raises(InvalidArgument, match="the name of the user is empty"):
             admin.create_acls(nobody, operations="read", topics="spelt")

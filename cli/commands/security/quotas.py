@@ -15,7 +15,7 @@ from raftlog.protocol.quotas import QuotaKey
 
 from ...command import CommandSession, command
 from ...outcomes import Outcome, report
-from ...terminal.output import print_list
+from ...terminal.output import print_list, print_warning
 
 app = typer.Typer(help="Show and change how much users, client ids and addresses may use.", no_args_is_help=True)
 
@@ -72,7 +72,9 @@ def alter(session: CommandSession, user: str | None, client_id: str | None, ip: 
     problem = None
     with connect(QuotaAdmin, session) as admin:
         try:
-            admin.alter_quotas(user=user, client_id=client_id, ip=ip, quotas=quotas, unset=[name for name in changes if name not in quotas])
+            removed = [name for name in changes if name not in quotas]
+            for name in admin.alter_quotas(user=user, client_id=client_id, ip=ip, quotas=quotas, unset=removed):
+                print_warning(f"raftlog: there is no quota {name!r}; the quotas are {QUOTAS}")
         except Refused as error:
             problem = error
     outcomes = [Outcome(f"{name} of {whose}", row(user, client_id, ip, name, value), problem) for name, value in changes.items()]

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftlog.client.brokers import Brokers, is_retriable
-from raftlog.client.errors import ClientError, InvalidArgument, NotFound
+from raftlog.client.errors import ClientError, InvalidArgument, Refused
 from raftlog.client.wire import check, error_of
 from raftlog.codes import ApiKey, Code
 from raftlog.text.numbers import config_value
@@ -170,20 +170,20 @@ def describe_several(
     return brokers.retry(ask)
 
 
-def unknown_names(brokers: Brokers, resources: Sequence[Resource], names: Sequence[str]) -> dict[Resource, ClientError]:
-    """Return an error for each resource that can't have a config with one of the names. A cluster unsets any name without an error.
+def unknown_names(brokers: Brokers, resource: Resource, names: Sequence[str]) -> list[str]:
+    """Return the names that no config of the resource can have, as far as that is known. A cluster unsets any name without an error.
 
     Brokers are not checked: they take the configs of plug-ins, and describe those only while they are set.
     """
-    if not (names and resources) or resources[0].kind in OF_ONE_BROKER:
-        return {}
+    if not names or resource.kind in OF_ONE_BROKER:
+        return []
     from raftlog.config.ignored import NAMES  # Among them are the topic configs of Kafka that raftlog does not describe.
 
-    errors: dict[Resource, ClientError] = {}
-    for resource, configs in describe_several(brokers, list(dict.fromkeys(resources)), names, with_synonyms=False).items():
-        if not isinstance(configs, ClientError) and (unknown := set(names) - {config.name for config in configs} - NAMES.keys()):
-            errors[resource] = NotFound(Code.RESOURCE_NOT_FOUND, f"there is no config {min(unknown)!r}")
-    return errors
+    try:
+        configs = describe_several(brokers, [resource], names, with_synonyms=False)[resource]
+    except Refused:
+        return []
+    return [] if isinstance(configs, ClientError) else sorted(set(names) - {config.name for config in configs} - NAMES.keys())
 
 
 def alter_configs(

@@ -33,6 +33,7 @@ def test_errors_about_configs(cli: CommandLine) -> None:
     assert cli.errors("configs", "get", "topic", topic, "no.such") == [f"topic {topic} has no config 'no.such'"]
     assert len(cli.errors("configs", "get", "topic", "nowhere")) == 1
     assert "no.such" in cli.errors("configs", "set", "topic", topic, "no.such=1")[0]
+    assert "there is no config 'no.such'" in cli.errors("configs", "unset", "topic", topic, "no.such", status=0)[0]
     assert cli.json("configs", "set", "topic", topic, "retention.ms=x", status=1)["altered"] == []
     assert cli.errors("configs", "get", "broker", "77")[0].startswith("broker 77 is not available; available are 1, 2, 3")
     assert cli.errors("configs", "get", "user", "x", status=2)[0].startswith("type 'user' is none of")
