@@ -6,6 +6,7 @@ import asyncio
 import logging
 import ssl
 from collections.abc import Mapping, Sequence
+from functools import lru_cache
 from typing import Any, Final
 
 from raftlog.background import BackgroundTasks
@@ -30,6 +31,7 @@ PEER_REQUESTS_IN_FLIGHT_MAX: Final = 1024  # Requests without a response per con
 RESPONSE_BYTES_MAX: Final = 256 * 1024 * 1024  # Largest response. Fetches of many partitions can be large.
 RESPONSE_BYTES_EXPECTED: Final = 16 * 1024 * 1024  # This node has asked for it, so its memory may be reserved.
 LOGIN_AGAIN_AFTER: Final = 0.85  # The part of a session's lifetime after which the client logs in again. Source: KIP-368.
+VERSIONS_BYTES_KEPT_MAX: Final = 4096  # A larger ApiVersions response is not cached. Real ones have less than 1 KiB.
 CLIENT_SOFTWARE: Final = {"client_software_name": "raftlog", "client_software_version": "0.1"}
 
 _log = logging.getLogger(__name__)
@@ -59,7 +61,7 @@ class PeerConnection:
     def __init__(self, protocol: _PeerProtocol, client_id: str | None) -> None:
         self._protocol = protocol
         self._client_id = client_id
-        self._versions: dict[int, tuple[int, int]] = {}
+        self._versions: Mapping[int, tuple[int, int]] = {}
         self._background = BackgroundTasks()
 
     @classmethod
@@ -175,17 +177,26 @@ class PeerConnection:
             response = await self.request_raw(ApiKey.API_VERSIONS, version, [body], timeout_ms=timeout_ms)
             refused = int.from_bytes(response[:2], "big") == ErrorCode.unsupported_version
             try:
-                answer = decode_response_body(ApiKey.API_VERSIONS, 0 if refused else version, response)
+                read = _known_versions if len(response) <= VERSIONS_BYTES_KEPT_MAX else _read_versions
+                code, versions = read(0 if refused else version, bytes(response))
             except MalformedFrame as error:
                 raise PeerUnreachable(f"{self.peer}: {error}") from error
-            versions = {api.api_key: (api.min_version, api.max_version) for api in answer.api_keys}
             if not refused:
-                if answer.error_code:
-                    raise PeerUnreachable(f"{self.peer} answered ApiVersions with {answer.error_code.name}")
+                if code:
+                    raise PeerUnreachable(f"{self.peer} answered ApiVersions with {code.name}")
                 self._versions = versions
                 return
             version = min(version - 1, versions.get(ApiKey.API_VERSIONS, (0, 0))[1])
         raise PeerUnreachable(f"{self.peer} has no version of ApiVersions in common with this node")
+
+
+def _read_versions(version: int, response: bytes) -> tuple[ErrorCode, Mapping[int, tuple[int, int]]]:
+    """Return the error code of an ApiVersions response, and the lowest and highest version of each API. Raises MalformedFrame."""
+    answer = decode_response_body(ApiKey.API_VERSIONS, version, response)
+    return answer.error_code, {api.api_key: (api.min_version, api.max_version) for api in answer.api_keys}
+
+
+_known_versions: Final = lru_cache(maxsize=16)(_read_versions)  # Most connections get the same response.
 
 
 class _PeerProtocol(FrameConnection):

@@ -66,7 +66,10 @@ class LogManager:
         return bool(self.online) and all(directory.path != self._metadata_directory for directory in self.offline)
 
     def get(self, name: TopicPartition) -> Log | None:
-        return self.logs.get(name)
+        for directory in self.directories:  # Several times faster than ChainMap.get.
+            if (log := directory.logs.get(name)) is not None:
+                return log
+        return None
 
     def reconfigure(self, settings: Settings) -> None:
         """Apply new settings. Those that are defaults of topics reach the logs through `Log.reconfigure`."""

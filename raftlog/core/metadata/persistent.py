@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import zlib
 from collections.abc import Iterable, Iterator, Mapping
+from itertools import chain
 from typing import Any, Final, TypeVar
 from uuid import UUID
 
@@ -74,8 +75,7 @@ class PersistentMap(Mapping[Key, Value]):
         return key in self._shards[_shard_of(key)]
 
     def __iter__(self) -> Iterator[Key]:
-        for shard in self._shards:
-            yield from shard
+        return chain.from_iterable(filter(None, self._shards))
 
     def ordered(self) -> Iterator[Key]:
         """Yield the keys in an order that does not depend on their history. They are sorted in small parts, one after the other."""

@@ -12,7 +12,7 @@ import inspect
 import logging
 import re
 from collections.abc import Awaitable, Callable, Mapping
-from functools import partial
+from functools import cache, partial
 from typing import Any, Final, TypeAlias
 
 from raftlog.errors import ApiError, ErrorCode
@@ -20,7 +20,7 @@ from raftlog.ids import NodeId
 from raftlog.network.connection import RequestContext, Response
 from raftlog.protocol.apis import ApiKey, api_name
 from raftlog.protocol.frames import MalformedFrame
-from raftlog.protocol.messages import Fields, decode_request, encode_response
+from raftlog.protocol.messages import Encoded, Fields, decode_request, encode_item, encode_response
 from raftlog.server.answers import Handler, RawHandler, error_fields
 from raftlog.server.authorization.needs import OPEN
 from raftlog.server.dispatch.api import ANY_VERSION, NO_VERSION, Api, Listeners
@@ -45,6 +45,13 @@ _FEATURE_MINIMUM_ZERO_FROM: Final = 4  # Older versions of ApiVersions must leav
 API_VERSIONS: Final = Api(ApiKey.API_VERSIONS, (0, 5), needs=OPEN, on=Listeners.BOTH, is_optional=True)  # The router itself answers it.
 
 _log = logging.getLogger("raftlog.server.router")  # Operators set its level by this name.
+
+
+@cache
+def _version_range(version: int, api_key: int, low: int, high: int) -> Encoded:
+    """Return one entry of an ApiVersions response in `version`. Each new connection asks for all of them."""
+    fields = {"api_key": api_key, "min_version": low, "max_version": high}
+    return Encoded(encode_item(ApiKey.API_VERSIONS, version, "api_keys", fields), **fields)
 
 
 def allow(context: RequestContext) -> None:
@@ -173,18 +180,18 @@ class Router:
         if context.api_version < _FEATURE_MINIMUM_ZERO_FROM:
             supported = features.get("supported_features", ())
             features["supported_features"] = [feature for feature in supported if feature["min_version"] > 0]
-        return {"error_code": ErrorCode.none, "api_keys": self._version_table(), **features}
+        return {"error_code": ErrorCode.none, "api_keys": self._version_table(context.api_version), **features}
 
     def _unsupported_api_versions(self, context: RequestContext) -> bytes:
-        fields = {"error_code": ErrorCode.unsupported_version, "api_keys": self._version_table()}
+        fields = {"error_code": ErrorCode.unsupported_version, "api_keys": self._version_table(0)}
         return encode_response(ApiKey.API_VERSIONS, 0, context.correlation_id, fields)
 
-    def _version_table(self) -> list[dict[str, int]]:
+    def _version_table(self, version: int) -> list[Encoded]:
         limits = self._limits()
         table = []
         for key, (low, high) in self.advertised.items():
             lowest, highest = limits.get(key, ANY_VERSION)
             low, high = max(low, lowest), min(high, highest)
             if low <= high:
-                table.append({"api_key": key, "min_version": ADVERTISED_FROM.get(key, low), "max_version": high})
+                table.append(_version_range(version, key, ADVERTISED_FROM.get(key, low), high))
         return table

@@ -244,6 +244,7 @@ class _Transport(asyncio.Transport):
     def __init__(self, connection: _Connection, side: int, port: int) -> None:
         super().__init__({"peername": ("127.0.0.1", port), "sockname": ("127.0.0.1", port)})
         self._connection = connection
+        self._loop = connection.network.loop
         self._side = side
         self._protocol: Any = None
         self.context = contextvars.Context()  # The context of the node at this end.
@@ -390,7 +391,3 @@ class _Transport(asyncio.Transport):
 
     def can_write_eof(self) -> bool:
         return False
-
-    @property
-    def _loop(self) -> asyncio.AbstractEventLoop:
-        return self._connection.network.loop
