@@ -48,6 +48,8 @@ LATER_CAUGHT = (
     "decisions-outlive-acls",
     "restarted-broker-stays-eligible",
 )
+# The seed that caught a bug last time, if it was not the first one. It is tried before the others.
+LIKELY_SEEDS = {"acknowledge-before-high-watermark": 2, "elect-from-outside-the-isr": 2, "open-transaction-inherited": 3}
 
 pytestmark = pytest.mark.usefixtures("quiet")
 
@@ -75,7 +77,9 @@ def test_a_planted_bug_takes_the_arguments_of_the_right_code(name: str, monkeypa
 
 @pytest.mark.parametrize("name", [*SOON_CAUGHT, *(pytest.param(name, marks=pytest.mark.long) for name in LATER_CAUGHT)])
 def test_a_planted_bug_is_caught(name: str) -> None:
-    assert hunt(MUTANTS[name], seeds_max=SEEDS_MAX, faults_until_s=SHORTER_S) is not None, f"not detected: {MUTANTS[name].breaks}"
+    seeds = sorted(range(1, SEEDS_MAX + 1), key=lambda seed: seed != LIKELY_SEEDS.get(name))
+    is_caught = any(hunt(MUTANTS[name], first=seed, seeds_max=1, faults_until_s=SHORTER_S) for seed in seeds)
+    assert is_caught, f"not detected: {MUTANTS[name].breaks}"
 
 
 @pytest.mark.parametrize("name", [pytest.param(name, marks=pytest.mark.long) for name, planted in MUTANTS.items() if planted.scene])

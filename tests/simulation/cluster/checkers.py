@@ -7,8 +7,9 @@ milliseconds. `check_end` compares the replicas after all faults have been heale
 from __future__ import annotations
 
 import asyncio
+import operator
 import uuid
-from typing import Final
+from typing import Final, TypeAlias
 
 from raftlog.core.metadata.image import MetadataImage, Partition
 from raftlog.errors import ApiError
@@ -22,6 +23,24 @@ LOOK_EVERY_S: Final = 0.02
 PROBLEMS_MAX: Final = 20
 READ_BYTES_MAX: Final = 1 << 24
 MIN_ISR: Final = {"events": 2, "table": 2, "churn": 2, "stamped": 2, "trimmed": 2, "orders": 2, "copies": 2}
+
+# The log, its topic id, the high watermark (None if the broker does not host it), and the log's start, end and cleaned offsets.
+_Replica: TypeAlias = tuple[Log, uuid.UUID, int | None, int, int, int]
+
+
+def _replicas_of(node: Node) -> dict[TopicPartition, _Replica]:
+    """Return all that the checks read from the logs of a node. This runs thousands of times in each simulation."""
+    if node.logs is None:
+        return {}
+    hosted = {} if node.broker is None else node.broker.replicas._hosted.by_name
+    logs, cleaned = {}, {}
+    for directory in reversed(node.logs.directories):  # The first directory wins, as in LogManager.
+        logs.update(directory.logs)
+        cleaned.update(directory.cleaned_offsets)
+    return {
+        name: (log, log.topic_id, (one := hosted.get(name)) and one.high_watermark, log.log_start_offset, log.log_end_offset, cleaned.get(name, 0))
+        for name, log in logs.items()
+    }
 
 
 class Moves:
@@ -62,6 +81,8 @@ class Watch:
         self._image_at: dict[int, tuple[int, MetadataImage]] = {}  # By metadata offset: the first node that showed the image, and the image.
         self._latest = MetadataImage()
         self._partitions: tuple[MetadataImage, list[tuple[TopicPartition, Partition]]] = (self._latest, [])  # The partitions of that image.
+        self._replicas: dict[int, dict[TopicPartition, _Replica]] = {}  # What each node had at the last look.
+        self._standing: list[object] = []  # The processes and their images at the last look.
         self._marks: dict[tuple[int, TopicPartition], tuple[Node, Log, int]] = {}
         self._committed: dict[tuple[TopicPartition, uuid.UUID], int] = {}  # The highest high watermark of any node.
         self._small: dict[TopicPartition, tuple[int, int]] = {}
@@ -137,12 +158,31 @@ class Watch:
 
     async def run(self) -> None:
         while len(self.problems) < PROBLEMS_MAX:
-            for node_id, node in list(self._cluster.nodes.items()):
-                self._check_controller(node_id, node)
-                self._check_marks(node_id, node)
-            for name, partition in self._led():
-                self._check_isr(name, partition)
+            self._look()
             await asyncio.sleep(LOOK_EVERY_S)
+
+    def _look(self) -> None:
+        """Read the state of every replica, and repeat the checks whose input has changed since the last look."""
+        changed: set[TopicPartition] = set()
+        standing: list[object] = [self._latest]
+        for node_id, node in self._cluster.nodes.items():
+            self._check_controller(node_id, node)
+            standing += (node, node.image, node.broker, self._cluster.is_current(node_id))
+            before, now = self._replicas.get(node_id, {}), _replicas_of(node)
+            if now == before:
+                continue
+            self._replicas[node_id] = now
+            changed |= before.keys() - now.keys()
+            for name, replica in now.items():
+                if replica != before.get(name):
+                    changed.add(name)
+                    self._check_marks(node_id, node, name, replica)
+        is_same = len(standing) == len(self._standing) and all(map(operator.is_, standing, self._standing))
+        self._standing = standing
+        if changed or not is_same:
+            for name, partition in self._led():
+                if name in changed or not is_same:
+                    self._check_isr(name, partition)
 
     def _check_controller(self, node_id: int, node: Node) -> None:
         """Each Raft term has one leader."""
@@ -153,29 +193,23 @@ class Watch:
         if seen != node_id:
             self._report("two controllers", f"nodes {seen} and {node_id} are both active in epoch {epoch}")
 
-    def _check_marks(self, node_id: int, node: Node) -> None:
+    def _check_marks(self, node_id: int, node: Node, name: TopicPartition, replica: _Replica) -> None:
         """A high watermark never moves back while the process runs, and never passes the end of the log."""
-        if node.broker is None or node.logs is None:
+        log, topic_id, mark, start_offset, end_offset, cleaned_offset = replica
+        if mark is None:
             return
-        for name, log in node.logs.logs.items():
-            try:
-                mark = node.broker.replicas.high_watermark(name)
-            except ApiError:
-                continue
-            # A different Log object means that the topic was recreated, or that the replica was removed and added again.
-            known, known_log, before = self._marks.get((node_id, name), (node, log, -1))
-            if known is node and known_log is log and mark < before:
-                self._report("high watermark moved back", f"of {name} on node {node_id}, from {before} to {mark}")
-            committed = self._committed[name, log.topic_id] = max(mark, self._committed.get((name, log.topic_id), 0))
-            if node.logs.cleaned_offsets.get(name, 0) > committed:  # After a restart the node's own high watermark may be lower.
-                self._report(
-                    "compacted what was not committed", f"{name} on node {node_id} up to {node.logs.cleaned_offsets[name]}, committed is {committed}"
-                )
-            if log.log_start_offset > mark:
-                self._report("deleted what was not committed", f"{name} on node {node_id} begins at {log.log_start_offset}, its mark is {mark}")
-            if mark > log.log_end_offset:
-                self._report("high watermark beyond the log", f"of {name} on node {node_id}: {mark}, the log ends at {log.log_end_offset}")
-            self._marks[node_id, name] = (node, log, mark)
+        # A different Log object means that the topic was recreated, or that the replica was removed and added again.
+        known, known_log, before = self._marks.get((node_id, name), (node, log, -1))
+        if known is node and known_log is log and mark < before:
+            self._report("high watermark moved back", f"of {name} on node {node_id}, from {before} to {mark}")
+        committed = self._committed[name, topic_id] = max(mark, self._committed.get((name, topic_id), 0))
+        if cleaned_offset > committed:  # After a restart the node's own high watermark may be lower.
+            self._report("compacted what was not committed", f"{name} on node {node_id} up to {cleaned_offset}, committed is {committed}")
+        if start_offset > mark:
+            self._report("deleted what was not committed", f"{name} on node {node_id} begins at {start_offset}, its mark is {mark}")
+        if mark > end_offset:
+            self._report("high watermark beyond the log", f"of {name} on node {node_id}: {mark}, the log ends at {end_offset}")
+        self._marks[node_id, name] = (node, log, mark)
 
     def _led(self) -> list[tuple[TopicPartition, Partition]]:
         """Return the partitions of the newest image whose leaders are running."""

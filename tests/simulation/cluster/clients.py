@@ -124,7 +124,10 @@ class Client:
         self.coordinators: dict[str, int] = {}  # Ports by group.
 
     async def pause(self, ms_max: int = PAUSE_MS_MAX) -> None:
-        """Wait between requests: at most `ms_max` around a fault, longer when nothing happens."""
+        """Wait between requests: at most `ms_max` around a fault, longer when nothing happens, and briefly after the last one."""
+        if self.tempo is not None and self.tempo.is_over:
+            await asyncio.sleep(self.chance.uniform(1, min(ms_max, PAUSE_MS_MAX)) / 1000)
+            return
         calm_s = self.tempo.calm_s(asyncio.get_running_loop().time()) if self.tempo is not None else 0.0
         await asyncio.sleep(calm_s * self.chance.uniform(0.5, 1) + self.chance.uniform(1, ms_max) / 1000)
 

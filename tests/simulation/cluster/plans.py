@@ -160,6 +160,7 @@ class Tempo:
     def __init__(self, faults: Iterable[Fault]) -> None:
         self._edges = sorted(edge_s for fault in faults for edge_s in (fault.at_s, fault.at_s + fault.for_s))
         self._begin_s = 0.0
+        self.is_over = False  # True once the cluster has recovered from the last fault. Then nothing is left to wait for.
 
     def begin(self, now_s: float) -> None:
         """Set the start of the plan: fault times count from here."""

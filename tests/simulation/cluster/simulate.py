@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import gc
 import hashlib
 import random
 import uuid
 from collections import Counter
-from collections.abc import Coroutine
+from collections.abc import Coroutine, Iterator
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -59,6 +60,7 @@ MEMBERS: Final = 2
 RECOVERY_S_MAX: Final = 90.0
 TRIMMED_PAUSE_MS_MAX: Final = 800
 TRACE_LINES_MAX: Final = 120
+OBJECTS_PER_COLLECTION: Final = 100_000  # With Python's default, the garbage collector takes up to a tenth of a run's time.
 PADDING_BYTES: Final = 40_000  # Large enough for the broker to convert the batch in a thread.
 
 
@@ -101,6 +103,18 @@ def explain(shrunk: Shrunk) -> str:
     return "\n".join([*lines, *trace[-TRACE_LINES_MAX:]])
 
 
+@contextlib.contextmanager
+def _collecting_rarely() -> Iterator[None]:
+    """Collect garbage less often, and once at the end: asyncio reports an error that nobody has seen only when its task is freed."""
+    before = gc.get_threshold()
+    gc.set_threshold(OBJECTS_PER_COLLECTION)
+    try:
+        yield
+    finally:
+        gc.collect(1)
+        gc.set_threshold(*before)
+
+
 class Run:
     """One run with all clients."""
 
@@ -126,6 +140,7 @@ class Run:
         problems: list[str] = []
         try:
             with (
+                _collecting_rarely(),
                 logged.watching(self._cluster.failures.append),
                 turns.watching(self._cluster.failures.append),
                 timeouts.watching(self._cluster.failures.append),
@@ -173,7 +188,7 @@ class Run:
             await one.prepare(admin)
         owners, guests = await self._permitted(admin)
         others = [one.run(until_s=until_s) for one in (churn, configurer, deleter, eraser, *movers, *copying, *sharing, *owners, *guests)]
-        await asyncio.gather(self._nemesis.run(), *others, *self._workload(until_s))
+        await asyncio.gather(self._run_faults(), *others, *self._workload(until_s))
         finals = [Consumer(*self._client("final"), topic=TOPIC, partition=partition) for partition in range(PARTITIONS)]
         finals += [self._rack_aware_consumer(partition) for partition in range(PARTITIONS)]
         finals.append(StampedConsumer(*self._client("final"), topic=STAMPED, partition=0))
@@ -206,6 +221,13 @@ class Run:
             watch.problems.append(f"topic lost: {CHURN} should {'' if churn.name else 'not '}exist")
         await watch.check_end()
         watch.problems += configurer.check_end(cluster)
+
+    async def _run_faults(self) -> None:
+        """Run the plan's faults and wait for the cluster to recover. Then clients finish quickly: an idle cluster costs CPU time, too."""
+        await self._nemesis.run()
+        async with asyncio.timeout(RECOVERY_S_MAX):
+            await self._cluster.wait_until_whole()
+        self._tempo.is_over = True
 
     def _workload(self, until_s: float) -> list[Coroutine[Any, Any, None]]:
         work: list[Coroutine[Any, Any, None]] = []
