@@ -15,6 +15,7 @@ from raftlog.registry.formats.avro_types import AvroType
 from raftlog.text.times import EXAMPLES, fraction_of, moment_or_number, parse_moment
 
 from .problems import BeyondLimit, Mismatch, is_not, quoted
+from .time_digits import check_days, check_time_of_day, check_timestamp
 from .values import NUMBER, Cell, exact_of, integer_of
 
 RANGES: Final = {"int": range(-(2**31), 2**31), "long": range(-(2**63), 2**63)}
@@ -30,11 +31,7 @@ CYCLE_US: Final = 146_097 * DAY_US
 USUAL_US: Final = range((datetime.min - EPOCH) // MICROSECOND, (datetime.max - EPOCH) // MICROSECOND + 1)
 SIGNED_YEAR: Final = re.compile(r"([+-][0-9]{4,9})(-[0-9]{2}-[0-9]{2}.*)")
 TEXT_CHARS_MAX: Final = 100
-SPREADSHEET_DAYS: Final = range(25_569, 73_051)  # Spreadsheets count days since 1900. These are the years from 1970 to 2099.
-YEARS: Final = range(1900, 2100)
 DAY_DIGITS: Final = re.compile(r"(?:19|20)[0-9]{6}")
-DATE_DIGITS: Final = re.compile(r"[0-3]\d[0-3]\d(19|20)\d\d")  # As in 31012026.
-CLOCK_DIGITS: Final = re.compile(r"([01]\d|2[0-3])[0-5]\d([0-5]\d)?")  # As in 0830 and 123000.
 END_OF_DAY: Final = re.compile(r"24:00(?::00(?:\.0+)?)?")
 DURATION: Final = re.compile(r"P(?:([0-9]{1,10})M)?(?:([0-9]{1,10})D)?(?:T([0-9]{1,7})(?:\.([0-9]{1,3}))?S)?")
 
@@ -98,11 +95,6 @@ def _check_digits(text: str, name: str) -> None:
         raise Mismatch(f"{quoted(text)} is not of type {name}: its seconds have more than {count} digits after the point")
 
 
-def _check_no_spreadsheet_day(value: Any, number: int, name: str) -> None:
-    if type(value) is Cell and number in SPREADSHEET_DAYS:
-        raise Mismatch(f"{quoted(value)} may be a day as spreadsheets count them: write a date such as 2026-01-31 (the type is {name})")
-
-
 def _has_zone(value: Any, name: str) -> Mismatch:
     return Mismatch(f"{quoted(value)} is not of type {name}, which has no time zone")
 
@@ -128,9 +120,8 @@ class Timestamp:
         given = _text_or_number(value, "long", self._name)
         text, shift_us = _in_usual_year(str(given)) if isinstance(value, str) else (None, 0)
         if isinstance(given, int):
-            _check_no_spreadsheet_day(value, given, self._name)
-            if isinstance(value, str) and (given in YEARS or DATE_DIGITS.fullmatch(value.strip())):
-                raise Mismatch(f"{quoted(value)} may be a date or a number: write a time such as 2026-01-31T12:00:00Z (the type is {self._name})")
+            if not DAY_DIGITS.fullmatch(str(given)):
+                check_timestamp(value, given, self._name)
         elif isinstance(value, Cell):  # Python writes microseconds into JSON, whatever the schema keeps.
             _check_digits(given, self._name)
         try:
@@ -157,9 +148,7 @@ class Date:
     def stored(self, value: Any) -> int:
         given = _text_or_number(value, "int", "date")
         if isinstance(given, int) and not DAY_DIGITS.fullmatch(str(given)):
-            _check_no_spreadsheet_day(value, given, "date")
-            if isinstance(value, str) and (given in YEARS or len(value.strip()) >= len("260131")):
-                raise Mismatch(f"{quoted(value)} may be a year or a number of days: write a date such as 2026-01-31")
+            check_days(value, given)
             return given
         text, shift_us = _in_usual_year(str(given))
         try:
@@ -188,8 +177,7 @@ class TimeOfDay:
     def stored(self, value: Any) -> int:
         text = _text_or_number(value, self._kind, self._name)
         if isinstance(text, int):
-            if isinstance(value, str) and CLOCK_DIGITS.fullmatch(value.strip()):
-                raise Mismatch(f"{quoted(value)} may be a time of day or a number: write a time such as 12:30:00 (the type is {self._name})")
+            check_time_of_day(value, text, self._name)
             return text
         if END_OF_DAY.fullmatch(text):
             return DAY_US // self._unit_us

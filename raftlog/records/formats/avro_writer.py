@@ -12,8 +12,10 @@ from .avro_logical import RANGES
 from .avro_reader import DOUBLE, FLOAT
 from .avro_unions import Types, Union
 from .problems import DEPTH_MAX, Budget, Mismatch, is_not, quoted, too_deep
+from .time_digits import check_timestamp
 from .values import Cell, boolean_of, float_of, integer_of, parsed, structure_of, utf_8_of, varint, zigzag
 
+IN_NANOSECONDS: Final = ("timestamp-nanos", "local-timestamp-nanos")  # They are read and written as numbers.
 ATTEMPT_COST: Final = 8  # The cost of trying a branch that does not fit.
 
 
@@ -43,7 +45,10 @@ class Writer:
             self._items(avro, value, depth)
         elif kind == "long" or kind == "int":
             logical = None if self._is_default else self._types.logical[avro]
-            self._number(integer_of(value, RANGES[kind], kind) if logical is None else logical.stored(value))
+            number = integer_of(value, RANGES[kind], kind) if logical is None else logical.stored(value)
+            if type(value) is Cell and (name := avro.properties.get("logicalType")) in IN_NANOSECONDS:
+                check_timestamp(value, number, str(name))
+            self._number(number)
         elif kind == "double" or kind == "float":
             self._out += (DOUBLE if kind == "double" else FLOAT).pack(float_of(value, kind, may_round=self._is_default))
         elif kind == "boolean":

@@ -56,6 +56,12 @@ def stored(schema: Schema, cell: str) -> Any:
         (logical("int", "time-millis"), ("24:00:00",), 86_400_000),
         (logical("int", "date"), ("19753", "20240131"), "2024-01-31"),
         (logical("long", "timestamp-millis"), ("31536000000",), "1971-01-01T00:00:00Z"),
+        (logical("long", "timestamp-millis"), ("1012026120000",), "2002-01-26T06:22:00Z"),
+        (logical("long", "timestamp-millis"), ("0",), "1970-01-01T00:00:00Z"),
+        (logical("long", "local-timestamp-millis"), ("20260131", "20260131.0"), "2026-01-31T00:00:00"),
+        (logical("long", "timestamp-nanos"), ("1769860800000000000",), 1769860800000000000),
+        (logical("long", "time-micros"), ("30600000000", "8:30"), "08:30:00"),
+        (logical("int", "time-millis"), ("0", "000000"), "00:00:00"),
         (logical("long", "timestamp-micros"), ("253402300799999999",), "9999-12-31T23:59:59.999999Z"),
         (protobuf("bytes"), ("0xDEADBEEF", "\\xdeadbeef", "3q2+7w=="), "3q2+7w=="),
         (protobuf("optional bytes"), ("NULL",), "left out"),
@@ -93,15 +99,15 @@ def test_cells(schema: Schema, cells: tuple[str, ...], value: Any) -> None:
         (avro({"type": "bytes", "logicalType": "decimal", "precision": 4, "scale": 2}), "1.234", "more than 2 digits after the point"),
         (avro("long"), "1.23457E+15", "its last digits are missing"),
         (logical("int", "time-millis"), "083000", "may be a time of day or a number"),
-        (logical("int", "date"), "31012026", "may be a year or a number of days"),
+        (logical("int", "date"), "31012026", "may be a date, a year or a number of days"),
         (logical("long", "timestamp-millis"), "2026", "may be a date or a number"),
-        (logical("long", "timestamp-millis"), "20240131120000", "may be a date or a number: write 20240131T120000"),
+        (logical("long", "timestamp-millis"), "20240131120000", "may be a date or a number: write a time such as"),
         (logical("long", "timestamp-millis"), "46053", "as spreadsheets count"),
         (logical("long", "timestamp-millis"), "2024-01-31 12:00:00.123456+00", "more than 3 digits"),
         (logical("long", "timestamp-millis"), "soon", r"like 2026-01-31T12:00:00Z \("),
         (logical("long", "local-timestamp-millis"), "2024-01-31 12:00:00+05", "has no time zone"),
         (logical("int", "time-millis"), "12:00:00+05", "has no time zone"),
-        (logical("int", "date"), "2024", "may be a year"),
+        (logical("int", "date"), "2024", "a year"),
         (protobuf("uint32"), "-1", "'-1' is not of type uint32"),
         (protobuf("float"), "123456789", "the type float can't keep the digits"),
         (json_schema("integer"), "12.5", "'12.5' is not of type 'integer'"),
@@ -112,6 +118,29 @@ def test_an_error_names_the_column_and_the_type(schema: Schema, cell: str, reaso
     with pytest.raises(Unconvertible, match=reason) as raised:
         stored(schema, cell)
     assert raised.value.mismatch is not None and raised.value.mismatch.path == ("c",)
+
+
+@pytest.mark.parametrize(
+    ("kind", "names", "cells"),
+    [
+        ("int", "time-millis", "8 830 83000 83000.0 8.3E+04 +83000 1 240000 30600 123000500 08300000"),
+        ("long", "time-micros", "830 83000 83000500 30600000 123000500000"),
+        ("int", "date", "10226 10226.0 010226 13126 90131 131 1022026 260131 202601 2026031 2026.0"),
+        (
+            "long",
+            "timestamp-millis timestamp-micros local-timestamp-millis local-timestamp-micros timestamp-nanos local-timestamp-nanos",
+            "10226 1022026 1022026.0 01022026 260131 202601 2026031 10220260830 310120261200 260131120000 9022026083000 31012026120000",
+        ),
+        ("long", "timestamp-nanos", "20260131 20260131120000"),
+    ],
+)
+def test_digits_that_may_be_a_date_or_a_time_are_refused(kind: str, names: str, cells: str) -> None:
+    for schema in (avro(["null", {"type": kind, "logicalType": name}]) for name in names.split()):
+        codec = Codec(lambda _id, schema=schema: schema)
+        for cell in cells.split():
+            with pytest.raises(Unconvertible, match=r"may be a .*: write "):
+                stored(schema, cell)
+        assert codec.encode(b'{"c": 10226}', 1).endswith(b"\xe4\x9f\x01"), "a number in JSON is what Avro stores"
 
 
 def test_the_first_day_in_local_time() -> None:
