@@ -104,6 +104,7 @@ def decompress_bounded(data: Buffer, compression: int, *, size_bytes_max: int) -
                 raise CorruptMessage(f"records can't be decompressed: {error}") from None
             if size_bytes >= size_bytes_max:
                 raise _too_large(size_bytes_max) from None
+            del output  # Before the larger one is allocated.
             size_bytes = min(size_bytes * OUTPUT_GROWTH, size_bytes_max)
 
 
