@@ -9,6 +9,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from raftlog.admin.acls import Acl
 from raftlog.ids import TopicPartition
 from raftlog.protocol.aside_report import AsideReport
 
@@ -167,6 +168,7 @@ class Facts:
     transactions: Sequence[OpenTransaction] | None = None
     damages: Sequence[Damage] | None = None
     set_aside: Sequence[SetAside] | None = None
+    schema_acls: Sequence[Acl] | None = None  # Those that apply to the registry's topic. Empty if it is missing, or the cluster has no ACLs.
     address_damages: Sequence[Damage] = ()  # Faults in the addresses and certificates of nodes.
     unknown: dict[str, str] = field(default_factory=dict)  # Why a part is None.
 

@@ -10,6 +10,8 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from typing import Any, Final, NamedTuple
 
+from raftlog.admin.acls import Acl, AclAdmin
+from raftlog.admin.connected import connect
 from raftlog.admin.queries.cluster import registered_brokers
 from raftlog.admin.queries.configs import BROKER, SOURCES, TOPIC, Resource, describe_configs, describe_several
 from raftlog.admin.queries.log_dirs import directories_of
@@ -28,6 +30,8 @@ from raftlog.ids import GROUP_METADATA_TOPIC, TRANSACTION_STATE_TOPIC, TopicPart
 from .aside import set_aside_in_cluster
 from .checks.clients import OPEN_MS_MAX
 from .checks.nodes import SILENT_MS_MAX
+from .checks.schemas import TOPIC as SCHEMAS_TOPIC
+from .checks.schemas import has_protected_schemas
 from .checks.settings import SHARED_SETTINGS, TOPIC_SETTINGS
 from .facts import Broker, Clock, Directory, Facts, OpenTransaction, Partition, Quorum, Setting, Voter
 from .growth import growth_of_replicas, largest_topic
@@ -290,6 +294,13 @@ def transactions_of(look: Look) -> list[OpenTransaction]:
     ]
 
 
+def schema_acls_of(look: Look) -> list[Acl]:
+    if not has_protected_schemas(look.facts):
+        return []
+    with connect(AclAdmin, look.session) as admin:
+        return admin.list_acls(topics=SCHEMAS_TOPIC)
+
+
 def now_ms() -> int:
     return time.time_ns() // 1_000_000
 
@@ -300,6 +311,7 @@ PARTS: Final[Mapping[str, Callable[[Look], Any]]] = {
     "partitions": partitions_of,
     "broker_settings": broker_settings_of,
     "topic_settings": topic_settings_of,
+    "schema_acls": schema_acls_of,
     "directories": log_directories_of,
     "set_aside": lambda look: set_aside_in_cluster(look.session, look.brokers, look.facts),
     "transactions": transactions_of,

@@ -273,7 +273,8 @@ class SchemaRegistry:
         except (MessageTooLarge, RecordListTooLarge):
             raise self._too_large() from None
         except TopicAuthorizationFailed:
-            raise RegistryError(errors.DENIED, f"This registry may only read schemas: its login may not write to {self._log.topic.name}") from None
+            reason = f"its login may not write to {self._log.topic.name}; use a registry whose login may, such as that of `raftlog up --registry`"
+            raise RegistryError(errors.DENIED, f"This registry may only read schemas: {reason}") from None
         except RaftlogError as error:
             raise RegistryError(errors.STORE_FAILED, f"The cluster did not take the change: {error}") from None
         raise RegistryError(errors.TIMED_OUT, f"Other instances were faster {ATTEMPTS_MAX} times")

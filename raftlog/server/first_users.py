@@ -26,6 +26,7 @@ RIGHTS_OF_PROGRAMS: Final = (
     (ResourceType.GROUP, Operation.READ),
     (ResourceType.TRANSACTIONAL_ID, Operation.WRITE),
 )
+SCHEMAS_TOPIC: Final = "_schemas"  # Programs may not write to it: they could delete all schemas, whatever the registry allows them.
 
 
 class FirstUser(NamedTuple):
@@ -35,14 +36,15 @@ class FirstUser(NamedTuple):
     password: str
     mechanism: str = "SCRAM-SHA-512"
     iterations: int = scram.ITERATIONS_MIN
-    is_program: bool = False  # May create, write and read all topics, and use all groups and transactions.
+    is_program: bool = False  # May create, write and read topics, and use all groups and transactions.
 
 
 def write_first_users(metadata_directory: str, users: Iterable[FirstUser], settings: Iterable[tuple[str, str]] = ()) -> None:
     """Write `bootstrap.checkpoint` of a controller that has not been started yet. `settings` are for all brokers. Raises StorageError."""
     users = tuple(users)
     acls = (_acl(user.name, resource_type, operation) for user in users if user.is_program for resource_type, operation in RIGHTS_OF_PROGRAMS)
-    first: list[r.MetadataRecord] = [*bootstrap_records()[1:-1], *map(_credential, users), *acls]
+    denials = (_acl(user.name, ResourceType.TOPIC, Operation.WRITE, SCHEMAS_TOPIC, Permission.DENY) for user in users if user.is_program)
+    first: list[r.MetadataRecord] = [*bootstrap_records()[1:-1], *map(_credential, users), *acls, *denials]
     first += [r.ConfigRecord(resource_type=RESOURCE_BROKER, resource_name="", name=name, value=value) for name, value in settings]
     write_bootstrap_checkpoint(OsFiles(), metadata_directory, [r.encode(record) for record in first], now_ms=time.time_ns() // 1_000_000)
 
@@ -53,14 +55,16 @@ def _credential(user: FirstUser) -> r.MetadataRecord:
     return scram.credential(user.name, kind, salt=salt, iterations=user.iterations, salted_password=salted)
 
 
-def _acl(user: str, resource_type: ResourceType, operation: Operation) -> r.MetadataRecord:
+def _acl(
+    user: str, resource_type: ResourceType, operation: Operation, name: str = WILDCARD, permission: Permission = Permission.ALLOW
+) -> r.MetadataRecord:
     return r.AccessControlEntryRecord(
         id=uuid.uuid4(),
         resource_type=resource_type,
-        resource_name=WILDCARD,
+        resource_name=name,
         pattern_type=PatternType.LITERAL,
         principal=f"User:{user}",
         host=WILDCARD,
         operation=operation,
-        permission_type=Permission.ALLOW,
+        permission_type=permission,
     )

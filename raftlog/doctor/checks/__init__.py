@@ -48,6 +48,7 @@ CHECKS: Final[dict[str, Check]] = {
     "retention": Check(settings.check_retention, ("topic_settings",)),
     "unclean-elections": Check(settings.check_unclean, ("topic_settings",)),
     "schema-access": Check(schemas.check_schema_access, ("partitions", "broker_settings")),
+    "schema-topic": Check(schemas.check_schema_topic, ("broker_settings", "schema_acls")),
     "internal-topics": Check(replicas.check_internal_topics, ("brokers", "partitions")),
     "single-replicas": Check(replicas.check_single_replicas, ("brokers", "partitions")),
     "voter-count": Check(nodes.check_voter_count, ("quorum",)),

@@ -1,4 +1,4 @@
-"""PURE check of the schema registry's permissions."""
+"""PURE checks of the schema registry's permissions."""
 
 from __future__ import annotations
 
@@ -12,6 +12,8 @@ from ..findings import Finding, Fix, Level
 
 TOPIC: Final = "_schemas"
 ACLS: Final = "schema.registry.acls.enable"
+CHANGES: Final = ("write", "delete", "alter-configs")  # With the last, a user can let retention delete the records.
+EVERYBODY: Final = "*"
 
 
 def check_schema_access(facts: Facts) -> Iterator[Finding]:
@@ -26,3 +28,40 @@ def check_schema_access(facts: Facts) -> Iterator[Finding]:
             (Fix(shell_command("raftlog", "configs", "set", "broker", "default", f"{ACLS}=true"), "see `raftlog docs registry` first"),),
             (TOPIC,),
         )
+
+
+def has_protected_schemas(facts: Facts) -> bool:
+    """True if the cluster has schemas, and its registries use the ACLs."""
+    brokers = (facts.broker_settings or {}).values()
+    is_on = any(each.get("authorizer.class.name", Setting("")).value and each.get(ACLS, Setting("")).value.lower() == "true" for each in brokers)
+    return is_on and any(partition.name.topic == TOPIC for partition in facts.partitions or ())
+
+
+def check_schema_topic(facts: Facts) -> Iterator[Finding]:
+    """Users who may change the registry's topic only because a pattern such as `*` includes it. An ACL that names the topic is intended."""
+    acls = facts.schema_acls or ()
+    listed = (settings.get("super.users", Setting("")).value for settings in (facts.broker_settings or {}).values())
+    super_users = {name.strip() for names in listed for name in names.split(";")}
+    decided = {
+        (acl.user, change)
+        for acl in acls
+        for change in CHANGES
+        if acl.operation in (change, "all") and (acl.resource_name == TOPIC if acl.permission == "allow" else acl.host == EVERYBODY)
+    }
+    for user in sorted({acl.user for acl in acls if acl.user not in super_users and f"User:{acl.user}" not in super_users}):
+        allowed = {acl.operation for acl in acls if acl.user == user and acl.permission == "allow"}
+        changes = [each for each in CHANGES if allowed & {each, "all"} and decided.isdisjoint({(user, each), (EVERYBODY, each)})]
+        if changes:
+            when = (
+                "then only a registry with the login of a super user can change schemas" if user == EVERYBODY else "unless a registry has this login"
+            )
+            yield Finding(
+                Level.WARNING,
+                f"{'every user' if user == EVERYBODY else f'user {user}'} may change or delete all schemas: an ACL for many topics includes {TOPIC}",
+                "The schema registry keeps its schemas in this topic, and can't check what is done to it directly.",
+                (
+                    Fix(shell_command("raftlog", "acls", "deny", user, *changes, "--topic", TOPIC), when),
+                    Fix(shell_command("raftlog", "acls", "allow", user, *changes, "--topic", TOPIC), "if it is intended"),
+                ),
+                (TOPIC,),
+            )

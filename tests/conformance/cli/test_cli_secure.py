@@ -8,6 +8,7 @@ import itertools
 import json
 import os
 import re
+import shlex
 import signal
 import socket
 import ssl
@@ -27,7 +28,7 @@ from raftlog_cli.command import make_session
 from raftlog_cli.common_options import Given
 from starlette.testclient import TestClient
 
-from raftlog import Admin
+from raftlog import Admin, NotAuthorized, Record
 from raftlog.client.errors import ClientError
 from raftlog.client.session import Session
 from raftlog.console.server import make_app
@@ -93,6 +94,27 @@ def check_registry_that_only_reads(admin: Path, directory: Path, login: str) -> 
     finally:
         process.send_signal(signal.SIGINT)
         process.communicate(timeout=TIMEOUT_S)
+
+
+def check_schema_topic(admin: Path) -> None:
+    """Programs can't write to the registry's topic. For other users with rights on all topics, the doctor's advice closes it."""
+    with Admin(read_properties(admin)["bootstrap.servers"], client_config=admin, timeout_s=60) as owner:
+
+        def advice() -> list[str]:
+            return [each.fixes[0].command for each in owner.diagnose().findings if each.check == "schema-topic"]
+
+        assert advice() == []
+        owner.create_acls("reader", operations="all", topics="*")
+        wait_for(advice, "the ACL")
+        (command,) = advice()
+        cli(admin, *shlex.split(command)[1:])
+        assert advice() == []
+    for config in (admin.with_name("app.properties"), admin.parent.with_name("reader.properties")):
+        with Admin(read_properties(admin)["bootstrap.servers"], client_config=config, timeout_s=60) as user:
+            with pytest.raises(NotAuthorized):
+                user.produce("_schemas", [Record(None, key="{}")])
+            with pytest.raises(NotAuthorized):
+                user.delete_topic("_schemas")
 
 
 def check_schema_permissions(admin: Path, url: str) -> None:
@@ -172,6 +194,7 @@ def test_a_secure_cluster(tmp_path: Path) -> None:
         app = f"{settings['sasl.username']}:{settings['sasl.password']}"
         check_registry(f"http://127.0.0.1:{registry_port}", app)
         check_registry_that_only_reads(admin, tmp_path, app)
+        check_schema_topic(admin)
         check_schema_permissions(admin, f"http://127.0.0.1:{registry_port}")
         login = base64.b64encode(b"prometheus:" + read_properties(security / "passwords.properties")["prometheus"].encode()).decode()
         request = urllib.request.Request(f"https://{ready['metrics'][0]}/metrics", headers={"Authorization": f"Basic {login}"})

@@ -11,6 +11,7 @@ import typer
 from raftlog_cli.commands.doctor import exit_status
 from raftlog_cli.main import make_app
 
+from raftlog.admin.acls import Acl
 from raftlog.doctor.checks import CHECKS, examine, left_out
 from raftlog.doctor.checks.disks import seconds_until_full
 from raftlog.doctor.facts import (
@@ -224,6 +225,19 @@ WRONG: dict[str, tuple[dict[str, Any], list[str]]] = {
             "broker_settings": {1: {"authorizer.class.name": Setting("StandardAuthorizer"), "schema.registry.acls.enable": Setting("false")}},
         },
         ["every user may read, change and delete all schemas: schema.registry.acls.enable is false"],
+    ),
+    "schema-topic": (
+        {
+            "broker_settings": {1: {"super.users": Setting("User:node;User:admin")}},
+            "schema_acls": [
+                Acl(user=user, permission=permission, operation=operation, resource_type="topic", resource_name=name, host="*")
+                for user, permission, operation, name in map(
+                    str.split,
+                    ("anna allow all _*", "anna deny write *", "app allow write *", "app deny all _schemas", "admin allow all *", "bob allow read *"),
+                )
+            ],
+        },
+        ["user anna may change or delete all schemas: an ACL for many topics includes _schemas"],
     ),
     "internal-topics": (
         {"partitions": [partition("__consumer_offsets-0", (1,)), partition("__transaction_state-0", (1, 2, 3))]},
