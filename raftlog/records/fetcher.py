@@ -89,7 +89,6 @@ class Fetcher:
 
     def drop(self, key: TopicPartition) -> None:
         self._positions.pop(key, None)
-        self._ready = deque(each for each in self._ready if each.key != key)
 
     def next(self, wait_s: float) -> Fetched | None:
         """Return what was fetched next, or None if nothing arrives in time. Raises ClientError."""
