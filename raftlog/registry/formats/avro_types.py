@@ -238,6 +238,7 @@ def check_defaults(record: AvroType, work: Work) -> None:
         elif not _has_form(value, kind):
             yield Need()
         elif kind.kind in CONTAINERS:
+            work.spend(len(value) / 4)
             yield from (
                 fitting(item, [kind.items]) for item in (value if kind.kind == "array" else value.values()) if not _is_plain(item, kind.items)
             )

@@ -11,6 +11,8 @@ from typing import Any, Final
 TEXT_BYTES_MAX: Final = 4_000_000
 TOTAL_BYTES_MAX: Final = 8_000_000  # With all references.
 PARTS_MAX: Final = 500_000  # Values in JSON, or words and signs in Protobuf. Each takes time and memory, however short it is.
+CONTAINERS_MAX: Final = 100_000  # Objects and arrays in a new schema of Avro or JSON Schema. Each takes far longer than a number.
+DEFINITIONS_MAX: Final = 10_000  # Messages and enums in a new Protobuf file.
 JSON_DEPTH_MAX: Final = 404  # Arrays and objects within each other. A record in a union takes four, so 100 records fit.
 MESSAGE_DEPTH_MAX: Final = 40  # Protobuf messages that are defined within each other. protoc allows 31.
 NAME_LENGTH_MAX: Final = 1000  # The full name of a type. Each nested type repeats its namespace or package.
@@ -21,7 +23,8 @@ PATTERN_DEPTH_MAX: Final = 100
 STEPS_BASE: Final = 30_000  # A step is about one pair of types, or 10 to 20 microseconds.
 STEPS_MAX: Final = 50_000  # However large the schemas are.
 BYTES_PER_STEP: Final = 16
-STEP_CPU_S_MAX: Final = 60e-6  # On average. This ends a check whose steps are much slower than they are counted.
+CPU_S_MAX: Final = 0.8  # This ends a check whose steps are much slower than they are counted.
+STEP_CPU_S_MAX: Final = 60e-6  # For each further step that a record may take.
 CALLS_PER_CLOCK: Final = 64
 QUOTED_MAX: Final = 200
 
@@ -36,6 +39,7 @@ class Work:
     def __init__(self, task: str, size_bytes: int, *, more_steps: int = 0) -> None:
         self._task = task
         self._steps_max = min(STEPS_BASE + size_bytes // BYTES_PER_STEP, STEPS_MAX) + more_steps
+        self._cpu_s_max = CPU_S_MAX + more_steps * STEP_CPU_S_MAX
         self._steps = 0.0
         self._calls = 0
         self._first_cpu_s = 0.0
@@ -48,8 +52,8 @@ class Work:
             raise ValueError(f"{self._task} takes more than {self._steps_max:,} steps; use fewer alternatives, or smaller patterns and numbers")
         if self._calls == CALLS_PER_CLOCK:  # Most checks end before this, and never read the clock.
             self._first_cpu_s = time.thread_time()
-        elif self._calls % CALLS_PER_CLOCK == 0 and time.thread_time() - self._first_cpu_s > self._steps_max * STEP_CPU_S_MAX:
-            raise ValueError(f"{self._task} takes more than {self._steps_max * STEP_CPU_S_MAX:.1f} s of CPU time")
+        elif self._calls % CALLS_PER_CLOCK == 0 and time.thread_time() - self._first_cpu_s > self._cpu_s_max:
+            raise ValueError(f"{self._task} takes more than {self._cpu_s_max:.1f} s of CPU time")
 
 
 def checked_size(text: str, references: Mapping[str, str]) -> int:
@@ -76,7 +80,7 @@ class JsonReader:
 
     def __init__(self, *, is_new: bool) -> None:
         self._is_new = is_new
-        self._parts = 0
+        self._parts = self._containers = 0
 
     def read(self, text: str) -> Any:
         """NaN and Infinity become strings. Raises ValueError, RecursionError."""
@@ -85,10 +89,13 @@ class JsonReader:
         while level := [one for one in level if isinstance(one, (dict, list))]:
             depth += 1
             self._parts += sum(map(len, level))
+            self._containers += len(level)
             if self._is_new and depth > JSON_DEPTH_MAX:
                 raise ValueError(f"the schema is nested too deeply; the limit is {JSON_DEPTH_MAX} arrays and objects within each other")
             if self._parts > PARTS_MAX:
                 raise TooLarge(f"the schema and its references have more than {PARTS_MAX:,} values")
+            if self._is_new and self._containers > CONTAINERS_MAX:
+                raise TooLarge(f"the schema and its references have more than {CONTAINERS_MAX:,} objects and arrays")
             level = [inner for one in level for inner in (one.values() if isinstance(one, dict) else one)]
         return value
 

@@ -14,6 +14,7 @@ from typing import Any, Final, Generic, NamedTuple, TypeVar
 from raftlog.registry.formats.limits import Work
 
 PROBLEMS_MAX: Final = 10
+FAILURE_STEPS: Final = 2  # A need that fails has cost a message, and is kept.
 PATH_MAX: Final = 500  # Characters in a message.
 
 Question = TypeVar("Question", bound=Hashable)
@@ -86,6 +87,7 @@ class _Search(Generic[Question]):
             if not answer.failed:
                 answer.waiting.append(attempt)
                 return
+        self._work.spend(FAILURE_STEPS)
         attempt.owner.failed.append(attempt)
         self._again += reversed(attempt.owner.waiting)
         attempt.owner.waiting.clear()

@@ -22,6 +22,7 @@ from raftlog.registry.formats.protobuf_names import Names, check_compiled, check
 from raftlog.registry.formats.protobuf_options import Options, pool_of
 from raftlog.registry.formats.protobuf_parser import parse_file
 from raftlog.registry.formats.protobuf_text import Writer
+from raftlog.registry.formats.protobuf_tokens import check_definitions
 
 MAIN_FILE: Final = "schema.proto"  # The name of the schema among its imports.
 SERIALIZED: Final = "serialized"
@@ -36,6 +37,8 @@ class Protobuf:
     def __init__(self, text: str, references: Mapping[str, str], *, is_new: bool = True) -> None:
         """Raises ValueError. A schema that is not new may have mistakes, and imports that are missing."""
         self._size_bytes = checked_size(text, references)
+        if is_new:
+            check_definitions(text, MAIN_FILE)
         self._linked = _Linked(text, references, is_strict=is_new)
         self.files = self._linked.files
         self.text = self._linked.written()

@@ -6,7 +6,7 @@ import re
 from itertools import islice
 from typing import Final
 
-from raftlog.registry.formats.limits import PARTS_MAX, TooLarge, quoted
+from raftlog.registry.formats.limits import DEFINITIONS_MAX, PARTS_MAX, TooLarge, quoted
 
 TOKEN: Final = re.compile(
     r"""(?: [\s\ufeff]++ | //[^\n]*+ | /\*.*?\*/ )*+
@@ -22,6 +22,14 @@ ESCAPE: Final = re.compile(rb"\\(?:([0-7]{1,3})|[xX]([0-9a-fA-F]{1,2})|(u[0-9a-f
 ESCAPED: Final = dict(zip(b"abfnrtv\\?'\"", b"\a\b\f\n\r\t\v\\?'\"", strict=True))
 QUOTES: Final = ('"', "'")
 END: Final = ""
+
+
+def check_definitions(text: str, file_name: str) -> None:
+    """Raise TooLarge if a file has too many messages and enums. This is much faster than parsing it."""
+    if text.count("{") > DEFINITIONS_MAX:
+        tokens = [found[1] for found in islice(TOKEN.finditer(text), PARTS_MAX)]
+        if sum(word in ("message", "enum") and sign == "{" for word, sign in zip(tokens, tokens[2:], strict=False)) > DEFINITIONS_MAX:
+            raise TooLarge(f"{file_name} has more than {DEFINITIONS_MAX:,} messages and enums")
 
 
 class Tokens:

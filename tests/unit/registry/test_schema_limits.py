@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from benchmarks import schemas as bench_schemas
 
-from raftlog.registry.formats import KINDS, limits, parse
+from raftlog.registry.formats import KINDS, limits, parse, protobuf_tokens
 from raftlog.registry.formats.json_schema import JsonSchema
 
 
@@ -94,6 +94,22 @@ def test_size_is_checked_before_parsing(kind: str) -> None:
         parse(kind, "?", dict.fromkeys("abc", "?" * 3_000_000))
     with pytest.raises(limits.TooLarge, match="more than 500,000"):
         parse(kind, f"[{'0,' * limits.PARTS_MAX}0]", {})
+
+
+def test_new_schemas_have_a_limit_of_definitions(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "CONTAINERS_MAX", 3)
+    monkeypatch.setattr(protobuf_tokens, "DEFINITIONS_MAX", 2)
+    assert parse("PROTOBUF", "message A {} /* message B {} */ message C {}", {})
+    for kind, text in (("JSON", '{"allOf": [{}, {}]}'), ("PROTOBUF", "message A { message B {} } enum C { D = 0; }")):
+        assert parse(kind, text, {}, is_new=False), "a stored schema stays readable"
+        with pytest.raises(limits.TooLarge, match=r"more than (3 objects and arrays|2 messages and enums)"):
+            parse(kind, text, {})
+
+
+def test_the_items_of_a_default_count_as_work() -> None:
+    field = {"name": "f", "type": {"type": "array", "items": "int"}, "default": [0] * 250_000}
+    with pytest.raises(ValueError, match="checking the defaults takes more than 50,000 steps"):
+        parse("AVRO", json.dumps({"type": "record", "name": "R", "fields": [field]}), {})
 
 
 @pytest.mark.parametrize(("kind", "allowed", "refused"), [("AVRO", 130, 140), ("JSON", 195, 205), ("PROTOBUF", 40, 41)])
