@@ -112,12 +112,11 @@ class Node:
         settings, environment = self.settings, self._environment
         self.cluster_id = self._identify()
         logger.info("node %d of cluster %s starts, with its data in %s", settings.node_id, self.cluster_id, ", ".join(settings.log_dirs))
-        if settings.is_controller:
-            inventory.check_metadata_log(environment.files, settings, now_ms=environment.clock.wall_ms())
+        is_accepted = settings.is_controller and inventory.check_metadata_log(environment.files, settings, now_ms=environment.clock.wall_ms())
         self.logs = LogManager(environment, settings)
         await self.logs.open(self.cluster_id, settings.node_id)
-        if settings.is_controller:
-            inventory.use_acceptance(environment.files, settings)
+        if is_accepted:  # This start may fail before it has created the metadata log.
+            inventory.accept(environment.files, settings.metadata_directory)
         if settings.is_broker:
             self.broker = BrokerRole(
                 settings,
@@ -149,6 +148,8 @@ class Node:
             if self.broker is not None:
                 self.controller.quorum.on_peer_closed(self.broker.cluster.suspect)
             await self.controller.start()
+            if is_accepted:
+                environment.files.remove(f"{settings.metadata_directory}/{inventory.ACCEPTANCE}")
         else:
             self.fetcher = MetadataFetcher(
                 settings,

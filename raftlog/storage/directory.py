@@ -165,7 +165,8 @@ class LogDirectory:
                 clean_shutdown=clean,
             )
             self._add(log)
-            if name in counts and lacks_segments(log, counts[name], recovery_point=recovery_points.get(name, 0), names=files):
+            point, cleaned = recovery_points.get(name, 0), self.cleaned_offsets.get(name, 0)
+            if name in counts and lacks_segments(log, counts[name], recovery_point=point, names=files, cleaned_offset=cleaned):
                 self.holed[name] = counts[name]
             await asyncio.sleep(0)  # Other tasks run between two logs.
 

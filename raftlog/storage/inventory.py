@@ -181,8 +181,11 @@ def misplaced_metadata_log(files: Files, settings: Settings) -> str | None:
     return None
 
 
-def check_metadata_log(files: Files, settings: Settings, *, now_ms: int) -> None:
-    """Raise WrongDirectory if a controller has lost its metadata log, unless that was accepted."""
+def check_metadata_log(files: Files, settings: Settings, *, now_ms: int) -> bool:
+    """Raise WrongDirectory if a controller has lost its metadata log, unless that was accepted.
+
+    Return True if a separate `metadata.log.dir` has a valid acceptance. The inventories of this start make it void, so it must be renewed.
+    """
     directory = settings.metadata_directory
     if (other := misplaced_metadata_log(files, settings)) is not None:
         raise WrongDirectory(f"the metadata log is in {other}, not in {directory}: put {other} first in log.dirs, or name it in metadata.log.dir")
@@ -192,14 +195,10 @@ def check_metadata_log(files: Files, settings: Settings, *, now_ms: int) -> None
             f"{directory} has no metadata log, but this node has partitions: mount its disk or put {METADATA_TOPIC}-0 back, and start again. "
             f"Without other controllers, the cluster begins again without topics. If the log is lost, run this first: {accept_command(directory)}"
         )
-
-
-def use_acceptance(files: Files, settings: Settings) -> None:
-    """Act on the acceptance of a separate `metadata.log.dir`. Call this once the log directories are open: their new inventories make it void."""
-    directory = settings.metadata_directory
-    if directory not in settings.log_dirs and is_accepted(files, directory):
-        files.make_directory(f"{directory}/{METADATA_TOPIC}-0")
+    if directory not in settings.log_dirs and files.exists(f"{directory}/{METADATA_TOPIC}-0"):
         files.remove(f"{directory}/{ACCEPTANCE}")
+        return False
+    return is_allowed and directory not in settings.log_dirs
 
 
 def blank_problem(directory: str) -> str:

@@ -28,11 +28,11 @@ def _count(log: Log, start_offset: Offset, end_offset: Offset) -> int:
     return max(0, log.segments.count_below(end_offset) - log.segments.count_below(start_offset))
 
 
-def lacks_segments(log: Log, mark: int, *, recovery_point: Offset, names: Iterable[str] | None) -> bool:
+def lacks_segments(log: Log, mark: int, *, recovery_point: Offset, names: Iterable[str] | None, cleaned_offset: Offset = 0) -> bool:
     """True if a log has lost segments before its last one.
 
     `names` are its files before it was opened after a crash, and None after a clean stop. After a crash, the mark may be older
-    than a deletion by the node, whose files are still there then.
+    than a deletion by the node, whose files are still there then. Below `cleaned_offset`, compaction has left gaps.
     """
     first_offset, count = divmod(mark, COUNTS)
     bases = [name.removesuffix(f".log{DELETED}") for name in names or ()]
@@ -42,10 +42,10 @@ def lacks_segments(log: Log, mark: int, *, recovery_point: Offset, names: Iterab
     missing = count - _count(log, first_offset, recovery_point) - deleted
     if log.log_end_offset < recovery_point:  # Its end is gone, too. That explains one segment, or any number after a crash during a truncation.
         lacks_first = not deleted and log.segments.bases[0] > first_offset
-        return lacks_first or (names is None and missing > 1) or (missing > 0 and _has_gap(log, first_offset))
+        return lacks_first or (names is None and missing > 1) or (missing > 0 and _has_gap(log, max(first_offset, cleaned_offset)))
     return missing > 0
 
 
-def _has_gap(log: Log, first_offset: Offset) -> bool:
-    """True if a segment ends before the next one begins. This reads the end of each segment."""
-    return any(segment.locate_end(end)[1] < end for segment, end in log.segments.rolled() if end > first_offset)
+def _has_gap(log: Log, start_offset: Offset) -> bool:
+    """True if a segment after `start_offset` ends before the next one begins. This reads the end of each segment."""
+    return any(segment.locate_end(end)[1] < end for segment, end in log.segments.rolled() if end > start_offset)

@@ -14,7 +14,6 @@ from raftlog.network.peers import PeerConnection
 from raftlog.protocol.apis import ApiKey
 
 TIMEOUT_MS: Final = 5000
-LOGS_PER_REQUEST_MAX: Final = 200
 
 
 class LogEnd(NamedTuple):
@@ -25,14 +24,11 @@ class LogEnd(NamedTuple):
 
 async def held_by_leader(network: Network, login: PeerLogin, address: tuple[str, int], ends: Sequence[LogEnd], *, own_id: NodeId) -> set[LogEnd]:
     """Return the logs whose records the leader has. The result is empty if it does not answer."""
-    held = set()
     try:
         with closing(await PeerConnection.open(network, *address, client_id=f"broker-{own_id}", timeout_ms=TIMEOUT_MS, login=login)) as peer:
-            for start in range(0, len(ends), LOGS_PER_REQUEST_MAX):
-                held |= await _ask(peer, {end.name: end for end in ends[start : start + LOGS_PER_REQUEST_MAX]}, own_id)
+            return await _ask(peer, {end.name: end for end in ends}, own_id)
     except RaftlogError:
         return set()
-    return held
 
 
 async def _ask(peer: PeerConnection, ends: dict[TopicPartition, LogEnd], own_id: NodeId) -> set[LogEnd]:

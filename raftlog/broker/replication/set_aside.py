@@ -6,9 +6,11 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import os
 from collections.abc import Callable
+from itertools import islice
 from typing import Final, NamedTuple
 
 from raftlog.background import OccasionalWork
@@ -32,6 +34,8 @@ from raftlog.storage.manager import LogManager
 from raftlog.text.shell import shell_command
 
 ANY_ADDRESS: Final = "HOST:PORT"
+LOGS_PER_REQUEST_MAX: Final = 100  # They are also renamed in one turn of the event loop.
+CLOSE_WAIT_S: Final = 3.0
 
 logger = logging.getLogger(__name__)
 
@@ -68,6 +72,13 @@ class SetAside(OccasionalWork):
     def start(self) -> None:
         """Find what earlier runs have set aside."""
         self.wake()
+
+    async def close(self) -> None:
+        """Give the leaders of cancelled moves a moment to answer. Otherwise the next start reports the copies as set aside."""
+        if self._cancelled:
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(self.settled(), CLOSE_WAIT_S)
+        await super().close()
 
     def entries(self) -> list[Entry]:
         """Return what is set aside now. Commands restore and delete it while the node runs."""
@@ -286,18 +297,23 @@ class SetAside(OccasionalWork):
         """Ask one leader about the copies of cancelled moves."""
         addresses = {path: self._leader_address(end.name) for path, (end, _) in self._cancelled.items()}
         address = next(iter(addresses.values()))
-        copies = {path: self._cancelled[path] for path in addresses if addresses[path] == address}
+        copies = {path: self._cancelled[path] for path in islice((path for path in addresses if addresses[path] == address), LOGS_PER_REQUEST_MAX)}
         ends = [end for end, _ in copies.values()]
         held = await held_by_leader(self._environment.network, self._login, address, ends, own_id=self._hosted.node_id) if address else set()
+        needless = []
         for path, (end, found) in copies.items():
             del self._cancelled[path]
-            if end not in held and parse_uuid(found.topic_id) not in self._hosted.image.deletions:
+            if end in held or parse_uuid(found.topic_id) in self._hosted.image.deletions:
+                needless.append(path)
+            else:
                 self._announce(path, found)
-                continue
-            try:
-                await aside.remove(self._files, path)
-            except StorageError as error:
-                logger.warning("%s stays on disk until the next start: %s", path, error)
+        await asyncio.gather(*map(self._delete, needless))  # All are renamed at once, so that a stop leaves none that looks set aside.
+
+    async def _delete(self, path: str) -> None:
+        try:
+            await aside.remove(self._files, path)
+        except StorageError as error:
+            logger.warning("%s stays on disk until the next start: %s", path, error)
 
     def _leader_address(self, name: TopicPartition) -> tuple[str, int] | None:
         state = self._hosted.image.partition(name)
@@ -337,12 +353,9 @@ class SetAside(OccasionalWork):
             config = TopicConfig.resolve(self._settings(), image.topic_configs(found.topic))
             if config.deletes and 0 <= config.retention_ms < now_ms - found.time_ms:
                 logger.warning("%s: deleting %s, which were set aside in %s: retention.ms is over", found.name, found.offsets, path)
-                try:
-                    async with self._copying:
-                        self._known.pop(path, None)
-                        await aside.remove(self._files, path)
-                except StorageError as error:
-                    logger.warning("%s stays on disk until the next start: %s", path, error)
+                async with self._copying:
+                    self._known.pop(path, None)
+                    await self._delete(path)
             await asyncio.sleep(0)
 
 

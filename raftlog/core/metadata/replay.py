@@ -201,7 +201,7 @@ class Replay:
         partitions = ((name, *item) for name, topic in self._image.topics.items() for item in topic.partitions.items())
         for count, (name, partition_id, partition) in enumerate(partitions, 1):
             past = partition.elections
-            is_unproven = node_id in partition.isr or (node_id in partition.elr and not checks_logs)
+            is_unproven = node_id in partition.isr or (node_id in partition.elr and not checks_logs and len(partition.replicas) > 1)
             if is_unproven and node_id not in past.restarted:
                 elections = Elections(past.known_since, past.doubted_in, (*past.restarted, node_id))
                 self._writable(name)[partition_id] = replace(partition, elections=elections)

@@ -187,6 +187,16 @@ def test_a_cancelled_move_deletes_its_copy_only_if_the_single_replica_has_the_re
     run(tmp_path, story)
 
 
+def test_a_stop_right_after_a_cancelled_move_leaves_nothing_set_aside(tmp_path: pathlib.Path) -> None:
+    async def story(controller: Controller, _one: Broker, two: Broker) -> None:
+        controller.change(0, leader=1, isr=(1,), replicas=(2, 1), adding_replicas=(2,), removing_replicas=(1,))
+        controller.change(0, isr=(1,), replicas=(1,), adding_replicas=(), removing_replicas=())
+        await two.close()
+        assert kept(tmp_path) == []
+
+    run(tmp_path, story)
+
+
 def test_a_replica_that_has_caught_up_after_an_unclean_election_is_deleted_when_it_moves(tmp_path: pathlib.Path) -> None:
     async def story(controller: Controller, one: Broker, _two: Broker) -> None:
         elect_uncleanly(controller)

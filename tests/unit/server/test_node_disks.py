@@ -126,8 +126,9 @@ def test_a_start_that_fails_does_not_void_the_acceptance_of_the_metadata_directo
         async with await asyncio.start_server(print, "127.0.0.1", node_settings.voters[0].port):
             with pytest.raises(RaftlogError, match="in use"):
                 await Node(node_settings, environment()).start()
+        assert not (tmp_path / "metadata" / "__cluster_metadata-0").exists(), "below a mount, only an acceptance can become void"
         async with running(node_settings):
-            assert not (tmp_path / "metadata" / "raftlog-accept").exists()
+            assert not (tmp_path / "metadata" / "raftlog-accept").exists(), "it applies once"
 
     asyncio.run(main())
 

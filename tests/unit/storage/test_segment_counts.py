@@ -7,7 +7,7 @@ import pytest
 from test_manager import CLUSTER, NAME, fill, manager_in
 
 from raftlog.ids import NO_BROKER_EPOCH
-from raftlog.storage.checkpoints import CLEAN_SHUTDOWN
+from raftlog.storage.checkpoints import CLEAN_SHUTDOWN, CLEANED_OFFSETS
 from raftlog.storage.segment_counts import lacks_segments, mark_of
 
 
@@ -61,8 +61,8 @@ def test_a_start_without_a_registration_does_not_forget_a_hole(tmp_path, damage)
 
 
 @pytest.mark.parametrize("is_clean", [False, True])
-@pytest.mark.parametrize("has_hole", [False, True])
-def test_a_lost_end_does_not_hide_a_hole(tmp_path, is_clean, has_hole):
+@pytest.mark.parametrize("gap", [None, "removed", "compacted"])
+def test_a_lost_end_does_not_hide_a_hole(tmp_path, is_clean, gap):
     async def main():
         manager = manager_in(tmp_path)
         await manager.open(CLUSTER, 1)
@@ -70,13 +70,15 @@ def test_a_lost_end_does_not_hide_a_hole(tmp_path, is_clean, has_hole):
         await manager.close(broker_epoch=NO_BROKER_EPOCH)
         segments = sorted((tmp_path / str(NAME)).glob("*.log"))
         segments[-1].write_bytes(segments[-1].read_bytes()[:-1])
-        if has_hole:
+        if gap:
             segments[1].unlink()
+        if gap == "compacted":
+            (tmp_path / CLEANED_OFFSETS).write_text(f"0\n1\n{NAME.topic} {NAME.partition} {int(segments[2].stem)}\n")
         if not is_clean:
             (tmp_path / CLEAN_SHUTDOWN).unlink()
         manager = manager_in(tmp_path)
         await manager.open(CLUSTER, 1)
-        assert manager.directories[0].shortened == [NAME] and bool(manager.directories[0].holed) == has_hole
+        assert manager.directories[0].shortened == [NAME] and bool(manager.directories[0].holed) == (gap == "removed")
         await manager.close(broker_epoch=NO_BROKER_EPOCH)
 
     run(main())

@@ -48,6 +48,10 @@ HISTORIES: dict[str, tuple[list[Any], bool]] = {
     "an eligible replica that has checked its logs": ([TWO_ELIGIBLE, NOBODY, register(2, 10, LOG_REPORTS_FEATURE), TWO_LEADS], True),
     "an eligible replica that has restarted": ([TWO_ELIGIBLE, register(2, 10), NOBODY, TWO_LEADS], False),
     "the only replica has restarted in the ISR": ([change(isr=(1,), replicas=(1,), leader=-1), register(1, 10), change(leader=1)], False),
+    "the only replica has stopped cleanly": (
+        [change(isr=(), replicas=(2,), leader=-1, eligible_leader_replicas=(2,)), register(2, 10), TWO_LEADS],
+        True,
+    ),
     "a snapshot hides that restart": ([TWO_ELIGIBLE, register(2, 10), SNAPSHOT, TWO_LEADS], False),
     "an unclean election": ([NOBODY, change(leader=2, isr=(2,), leader_recovery_state=r.RECOVERING)], False),
     "the last known leader, without the feature": ([NOBODY, r.FeatureLevelRecord(name=ELR_FEATURE, feature_level=0), TWO_LEADS], False),
