@@ -17,7 +17,7 @@ pytestmark = pytest.mark.usefixtures("quiet")
 
 ROOT = Path(__file__).resolve().parents[2]
 RUNS = 4  # Per test.
-TESTS = 3
+TESTS = 14
 SHORT_S = 15.0
 HASH_OF_SEED = f"""
 import logging; logging.disable(logging.CRITICAL)
