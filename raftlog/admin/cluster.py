@@ -101,6 +101,7 @@ class ClusterAdmin(Connected):
     def list_brokers(self) -> list[Broker]:
         """Return all registered brokers, sorted by id. Clusters before Kafka 4.0 leave out the brokers that are down."""
         registered = sorted(registered_brokers(self._brokers), key=lambda broker: broker.broker_id)
+        self._brokers.retry(lambda: self._brokers.metadata(()))  # It notes their addresses, in case the bootstrap servers fail.
         return [Broker(broker.broker_id, broker.host, broker.port, broker.rack, bool(broker.is_fenced)) for broker in registered]
 
     def unregister_broker(self, broker: int) -> None:

@@ -180,10 +180,13 @@ class Brokers:
         return [(server.host, server.port) for server in self.session.servers]
 
     def live_session(self) -> Session:
-        """Return the session for clients with their own connections. If a known broker replaces the bootstrap servers, it comes first."""
+        """Return the session for clients with their own connections. If a known broker replaces the bootstrap servers, it has that broker.
+
+        The bootstrap servers are left out then: another cluster may have taken their addresses.
+        """
         with suppress(Unreachable):
             if self._cluster_id and (server := self.client().server) not in self._bootstrap_servers():
-                return replace(self.session, bootstrap_servers=f"{Server(*server)},{self.session.bootstrap_servers}")
+                return replace(self.session, bootstrap_servers=str(Server(*server)))
         return self.session
 
     def metadata(self, topics: Iterable[str] | None = None, *, may_create: bool = False) -> Fields:

@@ -25,7 +25,7 @@ from raftlog.ids import TopicPartition
 from raftlog.registry.embedded import EmbeddedRegistry
 
 from . import text
-from .delivery_problems import error_of_kind, is_timeout
+from .delivery_problems import ends_sending, error_of_kind
 from .filters import compile_filter
 from .producers import COMPRESSIONS, DELIVERY_TIMEOUT_S_DEFAULT, has_topic, open_producer
 from .ranges import Range, find_range
@@ -170,6 +170,8 @@ class RecordAdmin(Connected):
         A record is committed only after the caller has asked for the next one, so the record at which a loop fails or breaks is delivered
         again. Records that the filters leave out are committed, too. With `share_group`, records get the answer `acknowledge` in the same
         way, and the iterator ends when none has come for `timeout_s`, or for 15 s at first. After a crash, more records may come again.
+        A release uses up one of a record's deliveries. Without `follow`, the iterator ends when a released record comes back. It raises
+        ClientError if the loop is so slow that the locks of a fetch run out.
 
         The memory that it needs does not grow with the topic. To free its connections and leave its group before the end, call its `close`.
         `read_committed` leaves out the records of open and aborted transactions. With a `registry` (see `produce`), keys and values that
@@ -207,7 +209,7 @@ class RecordAdmin(Connected):
         chosen = self._partitions_of(topics, partitions)
         session = self._brokers.live_session()
         with _as_client_errors():
-            decode = None if registry is None else self._open_registry(registry).decoder(topics)
+            decode = _strict(self._open_registry(registry).decoder(topics)) if registry is not None else _without_schema if conditions else None
         if share_group is not None:
             return _read_shared(session, topics, share_group, selection, acknowledge, decode)
         is_alone = group is None
@@ -293,7 +295,7 @@ class _Source:
 
         def failure() -> KafkaError | None:
             error = sender.first_error
-            return None if has_rejects and error is not None and not (error.fatal() or is_timeout(error)) else error
+            return None if has_rejects and error is not None and not ends_sending(error) else error
 
         def until_refused() -> Iterator[text.Record]:
             for record in records:
@@ -367,17 +369,33 @@ def _read_shared(
     with _as_client_errors():
         reader = ShareReader(session, topics, group, events=Events(), decode=decode)
     with closing(reader):
-        yield from _decoded(reader.records(answer=answer, count=selection.count, follow=selection.follow))
+        yield from _decoded(reader.records(answer=answer, count=selection.count, follow=selection.follow, may_repeat=selection.follow))
 
 
 def _decoded(records: Generator[text.Consumed]) -> Iterator[Record]:
-    """Yield the records in their public form. Raises ClientError for one that its schema could not decode."""
+    """Yield the records in their public form."""
     with closing(records):
-        for found in records:
-            if found.key_problem or found.value_problem or found.plain:
-                problem = found.key_problem or found.value_problem or f"the {found.plain[0]} was not written with a schema registry"
-                raise ClientError(f"{found.topic}-{found.partition}, offset {found.offset}: {problem}")
-            yield record_of(found)
+        yield from map(record_of, records)
+
+
+def _strict(decode: Callable[[text.Consumed], text.Consumed]) -> Decode:
+    """Raise ClientError for a record that its schema can't decode. A filter would otherwise leave it out, and a group would commit it."""
+
+    def decoded(record: text.Consumed) -> text.Consumed:
+        found = decode(record)
+        if found.key_problem or found.value_problem or found.plain:
+            problem = found.key_problem or found.value_problem or f"the {found.plain[0]} was not written with a schema registry"
+            raise ClientError(f"{found.topic}-{found.partition}, offset {found.offset}: {problem}")
+        return found
+
+    return decoded
+
+
+def _without_schema(record: text.Consumed) -> text.Consumed:
+    """Raise ClientError for a value that begins with the id of a schema: no condition would ever match it."""
+    if record.value is not None and len(record.value) > 5 and record.value[0] == 0:
+        raise ClientError(f"{record.topic}-{record.partition}, offset {record.offset}: the value seems to have a schema, so where needs registry")
+    return record
 
 
 @contextmanager

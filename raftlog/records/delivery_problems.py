@@ -27,17 +27,25 @@ def why_refused(session: Session, topic: str, error: KafkaError) -> str:
     if error.code() in (KafkaError.TOPIC_AUTHORIZATION_FAILED, KafkaError.CLUSTER_AUTHORIZATION_FAILED):
         allow = shell_command("raftlog", "acls", "allow", "USER", "write", "--topic", topic)
         return f"{error.str()}: an administrator can change that with: {allow}"
+    if error.code() == KafkaError.INVALID_RECORD:
+        return why_key_needed(session, topic) or error.str()
     cause = None
     with contextlib.suppress(ClientError), Brokers(session) as brokers:
-        if error.code() == KafkaError.INVALID_RECORD and "compact" in _config(brokers, topic, COMPACTED):
-            return f"topic {topic} is compacted, so {NEEDS_KEY}"
-        elif error.code() == KafkaError._UNKNOWN_PARTITION:
+        if error.code() == KafkaError._UNKNOWN_PARTITION:
             return f"no such partition in {topic!r}: it has 0 to {len(brokers.metadata([topic]).topics[0].partitions) - 1}"
         elif error.code() == KafkaError.MSG_SIZE_TOO_LARGE:
             return f"the record is larger than {SIZE_MAX}={_config(brokers, topic, SIZE_MAX)} of topic {topic}"
         elif is_timeout(error):
             cause = why_silent(brokers, topic)
     return error.str() if cause is None else f"{error.str()}: {cause}"
+
+
+def why_key_needed(session: Session, topic: str) -> str | None:
+    """Return why the topic refuses records without a key. None if it takes them, or if that can't be found out."""
+    with contextlib.suppress(ClientError), Brokers(session) as brokers:
+        if "compact" in _config(brokers, topic, COMPACTED):
+            return f"topic {topic} is compacted, so {NEEDS_KEY}"
+    return None
 
 
 def error_of_kind(error: KafkaError, text: str) -> ClientError:
@@ -56,6 +64,11 @@ def is_timeout(error: KafkaError) -> bool:
     from confluent_kafka import KafkaError
 
     return error.code() in (KafkaError._MSG_TIMED_OUT, KafkaError._TIMED_OUT, KafkaError._TRANSPORT)
+
+
+def ends_sending(error: KafkaError) -> bool:
+    """True if the next records would fail, too."""
+    return error.fatal() or is_timeout(error)
 
 
 def why_no_answer(session: Session, topic: str) -> str | None:

@@ -73,6 +73,10 @@ class Events:
         """Records were deleted before they were read. If this returns, the reader continues at the start of the partition."""
         raise ClientError(problem)
 
+    def too_slow(self, problem: str) -> None:
+        """A share group delivers records again that were handled, because that took too long. If this returns, the reader continues."""
+        raise ClientError(problem)
+
 
 class Reader:
     """Reads topics, alone or as a member of a group. Call `close` at the end."""

@@ -29,6 +29,7 @@ class RecordFile:
     `raftlog consume --json`. `key_field` is the column or the field of a JSON value that is the key.
 
     `rejects` is a new file for the lines that are refused. With it, `produce` continues after such a line, and counts it in `rejected`.
+    If a broker refuses a batch, as for a record's size or time, its records are sent again at the end, and `progress` gets a warning.
     """
 
     path: str | os.PathLike[str]
@@ -82,7 +83,8 @@ def _layout_of(file: RecordFile) -> Layout:
         raise InvalidArgument(f"columns must be a list of names, not {file.columns!r}")
     names = None if file.columns is None else [one_name(name, "name of a column") for name in file.columns]
     line = None if file.header_line is None else whole_number(file.header_line, "header_line", minimum=1)
-    common = Record(None, key=file.key, headers=file.headers, partition=file.partition)
+    by_key = isinstance(file.partition, int) and file.partition == text.ANY_PARTITION
+    common = Record(None, key=file.key, headers=file.headers, partition=None if by_key else file.partition)
     if any("\0" in name for name, _ in common.headers):
         raise InvalidArgument("librdkafka can't send a header with a zero byte in its name")
     return Layout(
@@ -92,7 +94,7 @@ def _layout_of(file: RecordFile) -> Layout:
         key_separator=None if file.key_separator is None else file.key_separator.encode(),
         key_field=file.key_field,
         headers=list(common.headers),
-        partition=common.partition,
+        partition=text.ANY_PARTITION if by_key else common.partition,
         tombstones=file.tombstones,
         table=table_options(file.delimiter, names, line, short_rows=file.short_rows, csv=file.format == CSV),
     )

@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 import time
+from collections import deque
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from functools import partial
+from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, Final
 
 from raftlog.client.errors import ClientError, Interrupted
 from raftlog.client.interrupts import Interrupts
 from raftlog.client.session import Session
 
-from .delivery_problems import error_of_kind, is_timeout, why_no_answer, why_refused
+from .delivery_problems import ends_sending, error_of_kind, is_timeout, why_key_needed, why_no_answer, why_refused
 from .rejects import Rejects
 from .text import ANY_PARTITION, NOW, Record
 
@@ -51,8 +52,8 @@ class Sender:
         self._producer, self._topic, self._acks, self._rejects = producer, topic, acks, rejects
         self._started_s = self._answered_s = time.monotonic()
         self._is_silence_explained = False
-        self._again: list[Record] = []  # The records of refused batches, if there are `rejects`.
-        self._are_alone = False
+        self._again: deque[Record] = deque()  # The records of refused batches, if there are `rejects`.
+        self._are_alone = self._is_overtaken = False
 
     def send_all(self, records: Iterable[Record], *, rate: float | None, poll_every: int, refresh: Callable[[], None]) -> ClientError | None:
         """Send all records and wait for their acknowledgements. Returns the error that ended the input early, if there was one."""
@@ -60,7 +61,7 @@ class Sender:
         wait_until_s = float("inf")
         try:
             for record in self.interrupts.awaited(records):
-                if self.first_error is not None and is_timeout(self.first_error):
+                if self._has_timed_out:
                     raise ClientError("the cluster does not take the records")
                 while rate is not None and (left_s := self.sent / rate - self.elapsed_s) > 0:
                     self._producer.poll(min(left_s, SHOW_EVERY_S))
@@ -80,12 +81,18 @@ class Sender:
             while self._is_waiting() and time.monotonic() < wait_until_s:  # Each record fails after the delivery time-out.
                 refresh()
                 self.interrupts.check()
-            if problem is None:
+            if not isinstance(problem, Interrupted):
                 self._send_again(refresh)
         except KeyboardInterrupt:
             problem = Interrupted("interrupted")
+        while self._again and self._rejects is not None:
+            self._rejects.add(self._again.popleft().line, "a record of a refused batch was not sent again")
         refresh()
         return self._end(problem)
+
+    @property
+    def _has_timed_out(self) -> bool:
+        return self.first_error is not None and is_timeout(self.first_error)
 
     def warn_of_refusal(self) -> None:
         """Wait a moment for the acknowledgements, and warn at once if a record was refused. This is for users who type their records."""
@@ -131,6 +138,9 @@ class Sender:
 
         arguments: dict[str, Any] = {"key": record.key, "value": record.value, "headers": record.headers or None, "on_delivery": self._delivered}
         if self._rejects is not None:
+            if record.key is None and self._why_key_needed is not None:
+                self._refuse_keyless(record, self._why_key_needed)
+                return
             arguments["on_delivery"] = partial(self._delivered_or_rejected, record)
         if record.partition != ANY_PARTITION:
             arguments["partition"] = record.partition
@@ -155,15 +165,34 @@ class Sender:
                 self._rejects.add(record.line, problem)
                 return
 
+    @cached_property
+    def _why_key_needed(self) -> str | None:
+        return why_key_needed(self._session, self._topic)
+
+    def _refuse_keyless(self, record: Record, reason: str) -> None:
+        """The broker would refuse its whole batch. The other records would then arrive late, and replace newer values of their keys."""
+        from confluent_kafka import KafkaError
+
+        assert self._rejects is not None
+        error = KafkaError(KafkaError.INVALID_RECORD)
+        self.sent += 1
+        self._fail(error)
+        self._rejects.add(record.line, self._advise(error, reason))
+
+    def _fail(self, error: KafkaError) -> None:
+        """Count a failed record. An error that ends the sending replaces one that concerns a single record."""
+        self.failed += 1
+        self._unseen_error = error
+        if self.first_error is None or (self._rejects is not None and ends_sending(error) and not ends_sending(self.first_error)):
+            self.first_error = error
+
     def _delivered(self, error: KafkaError | None, message: Message) -> None:
         if error is None:
             self.end_offsets[message.partition() or 0] = (message.offset() or 0) + 1
             self.acknowledged += 1
             self._answered_s = time.monotonic()
         else:
-            self.failed += 1
-            self._unseen_error = error
-            self.first_error = self.first_error or error
+            self._fail(error)
 
     def _delivered_or_rejected(self, record: Record, error: KafkaError | None, message: Message) -> None:
         """A broker refuses a whole batch for one of its records, so each is sent again on its own."""
@@ -172,6 +201,7 @@ class Sender:
             self.sent -= 1
             self._again.append(record)
             return
+        self._is_overtaken |= bool(self._again) and not self._are_alone
         self._delivered(error, message)
         if error is not None:
             self._rejects.add(record.line, self.why_refused(error))
@@ -179,8 +209,10 @@ class Sender:
     def _send_again(self, refresh: Callable[[], None]) -> None:
         """Send the records of refused batches, one in each batch."""
         self._are_alone = True
-        for record in self._again:
-            self._send(record)
+        if self._is_overtaken:
+            self._warn(f"{len(self._again):,} records of refused batches are sent again, so they come after later records, also of the same key")
+        while self._again and not self._has_timed_out:
+            self._send(self._again.popleft())
             while self._is_waiting():
                 refresh()
                 self.interrupts.check()

@@ -16,6 +16,7 @@ ACCEPT: Final = "accept"
 RELEASE: Final = "release"
 REJECT: Final = "reject"
 JOIN_S_MAX: Final = 15.0  # The longest wait for the first records.
+LOCK_S_MIN: Final = 1.0  # No group has shorter locks.
 
 
 class ShareReader:
@@ -29,20 +30,26 @@ class ShareReader:
         """Leave the group. Records that were not acknowledged go to other members."""
         self._consumer.close()
 
-    def records(self, *, answer: str, count: int | None = None, follow: bool = False) -> Generator[Consumed]:
-        """Yield records, and acknowledge them with `answer` after `Events.flush`. Without `follow`, end when no more come. Raises ClientError."""
-        from confluent_kafka import AcknowledgeType, KafkaException, Message
+    def records(self, *, answer: str, count: int | None = None, follow: bool = False, may_repeat: bool = True) -> Generator[Consumed]:
+        """Yield records, and acknowledge them with `answer` after `Events.flush`. Without `follow`, end when no more come. Raises ClientError.
+
+        Unless `may_repeat`, it also ends when a record that it has released comes back: more rounds would use up the record's deliveries.
+        """
+        from confluent_kafka import AcknowledgeType, KafkaError, KafkaException, Message
 
         kind = {ACCEPT: AcknowledgeType.ACCEPT, RELEASE: AcknowledgeType.RELEASE, REJECT: AcknowledgeType.REJECT}[answer]
         consumer, timeout_s = self._consumer, self._session.timeout_s
         yielded = 0
+        released: set[tuple[str, int, int]] = set()
         quiet_since_s, quiet_s_max = time.monotonic(), JOIN_S_MAX
 
-        def settle(messages: Sequence[Message], handled: int) -> None:
+        def settle(messages: Sequence[Message], handled: int) -> bool:
+            """Return False if the broker no longer had the records locked for this member."""
             self._events.flush()
             for place, message in enumerate(messages):
                 consumer.acknowledge(message, kind if place < handled else AcknowledgeType.RELEASE)
-            consumer.commit_sync(timeout_s)
+            errors = consumer.commit_sync(timeout_s).values()
+            return not any(error is not None and error.args[0].code() == KafkaError.INVALID_RECORD_STATE for error in errors)
 
         try:
             consumer.subscribe(list(self._topics))
@@ -52,18 +59,28 @@ class ShareReader:
                 if not messages:
                     continue
                 wanted = len(messages) if count is None else count - yielded
-                handled = 0
+                handled, polled_s, is_repeated = 0, time.monotonic(), False
                 try:
                     for message in messages[:wanted]:
                         if (error := message.error()) is not None:
                             raise ClientError(f"{message.topic() or self._group}: {error.str()}")
                         record = consumed(message)
+                        if answer == RELEASE and not may_repeat:
+                            if is_repeated := record[:3] in released:
+                                break
+                            released.add(record[:3])
                         yield record if self._decode is None else self._decode(record)
                         handled += 1
                 except GeneratorExit:  # The caller has stopped early.
                     settle(messages, handled)
                     raise
-                settle(messages, handled)
+                if not settle(messages, handled) and (busy_s := time.monotonic() - polled_s) >= LOCK_S_MIN:  # A new leader has no locks either.
+                    self._events.too_slow(
+                        f"group {self._group}: {len(messages)} records of one fetch took {busy_s:.0f} s, and their locks ran out, so they are "
+                        "delivered again. Raise the group's share.record.lock.duration.ms, or lower share.partition.max.record.locks"
+                    )
+                if is_repeated:
+                    return
                 yielded += handled
                 quiet_since_s, quiet_s_max = time.monotonic(), timeout_s
         except KafkaException as error:

@@ -96,12 +96,13 @@ def test_known_brokers_replace_the_only_bootstrap_server(cluster: Cluster, admin
     (only,) = (f"{broker.host}:{broker.port}" for broker in admin.list_brokers() if broker.id == 2)
     admin.create_topic("kept", assignment=[[1]], configs={"min.insync.replicas": 1})
     with Admin(only, timeout_s=60) as kept, Brokers(Session(only, timeout_s=60)) as other:
-        kept.list_topics()
+        kept.list_brokers()
         other.node_ids()
         other.timeout_s, other.session = 0.5, Session(only, timeout_s=0.5)
         other._cluster_id = "another"  # As if another cluster now had the addresses that it knows.
         with cluster.kill(2):
             kept.produce("kept", ["still there"])
+            assert only not in kept._brokers.live_session().bootstrap_servers, "another cluster may take that address"
             assert [record.value for record in kept.consume("kept")] == [b"still there"]
             with pytest.raises(Unreachable):
                 other.node_ids()

@@ -8,6 +8,7 @@ import json
 import os
 import signal
 import threading
+import time
 from collections.abc import Iterator
 from contextlib import closing
 from dataclasses import replace
@@ -19,7 +20,7 @@ import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient
 
-from raftlog import Admin, ClientError, InvalidArgument, NotFound, RecordFile, Refused
+from raftlog import Admin, ClientError, InvalidArgument, NotFound, RecordFile, Refused, Unreachable
 from raftlog.client.progress import Progress
 from raftlog.records.record import Record
 from raftlog.testing import Cluster
@@ -113,6 +114,63 @@ def test_a_share_group_accepts_only_the_records_that_the_loop_has_finished(admin
     with closing(admin.consume("jobs", share_group="sharers", follow=True)) as records:
         assert [record.offset for record in itertools.islice(records, 3)] == [0, 1, 2]
     assert values(admin, "jobs", share_group="sharers", follow=True, count=3) == [2, 3, 4]
+
+
+def test_a_released_record_is_seen_once_and_stays_in_the_group(admin: Admin) -> None:
+    admin.create_topic("peeked", partitions=1)
+    admin.alter_configs("group", "peekers", configs={"share.auto.offset.reset": "earliest"})
+    admin.produce("peeked", map(str, range(3)))
+    assert values(admin, "peeked", share_group="peekers", acknowledge="release") == [0, 1, 2]
+    assert values(admin, "peeked", share_group="peekers", count=3) == [0, 1, 2]
+
+
+@pytest.mark.long
+def test_a_loop_that_outlasts_its_locks_gets_an_error() -> None:
+    settings = {"group.share.min.record.lock.duration.ms": "1000", "group.share.record.lock.duration.ms": "1000"}
+    with Cluster(1, settings) as cluster, Admin(cluster.bootstrap_servers, timeout_s=30) as admin:
+        admin.create_topic("slow", partitions=1)
+        admin.alter_configs("group", "slow", configs={"share.auto.offset.reset": "earliest"})
+        admin.produce("slow", ["job"])
+        with pytest.raises(ClientError, match="their locks ran out"):
+            for _ in admin.consume("slow", share_group="slow"):
+                time.sleep(3)
+
+
+def test_a_filter_does_not_skip_what_it_can_not_read(admin: Admin) -> None:
+    admin.create_topic("encoded", partitions=1)
+    admin.produce("encoded", [b"\0\0\0\0\x63\xe8\x07"])
+    for registry, problem in (("local", "offset 0"), (None, "where needs registry")):
+        with pytest.raises(ClientError, match=problem):
+            values(admin, "encoded", where="n>400", registry=registry)
+
+
+def test_rejects_keep_the_order_of_a_compacted_topic(admin: Admin, tmp_path: Path) -> None:
+    admin.create_topic("ordered", partitions=1, configs={"cleanup.policy": "compact"})
+    lines = [{"key": "k", "value": "1"}, {"value": "0"}, *({"key": "k", "value": str(number), "partition": 7} for number in range(2, 40))]
+    (tmp_path / "lines").write_text("".join(f"{json.dumps(line)}\n" for line in lines))
+    file = RecordFile(tmp_path / "lines", format="json-lines", partition=-1, rejects=tmp_path / "rejects")
+    assert admin.produce("ordered", file, rate=500).rejected == 1
+    assert values(admin, "ordered") == list(range(1, 40))
+
+
+def test_a_refused_batch_is_sent_again_although_the_file_is_cut_off(admin: Admin, tmp_path: Path) -> None:
+    admin.create_topic("cut", partitions=1, configs={"message.timestamp.before.max.ms": "1h"})
+    lines = [{"value": "0", "timestamp": FIRST_MS}, *({"value": str(number)} for number in range(1, 50)), {"value": os.urandom(200_000).hex()}]
+    (tmp_path / "lines.gz").write_bytes(gzip.compress("".join(f"{json.dumps(line)}\n" for line in lines).encode())[:-1000])
+    with pytest.raises(ClientError, match="can't be decompressed"):
+        admin.produce("cut", RecordFile(tmp_path / "lines.gz", format="json-lines", rejects=tmp_path / "rejects"))
+    assert sorted(values(admin, "cut")) == list(range(1, 50))
+    assert json.loads((tmp_path / "rejects").read_text()) == lines[0]
+
+
+@pytest.mark.long
+def test_a_rejected_line_does_not_hide_an_outage(tmp_path: Path) -> None:
+    (tmp_path / "lines").write_text('{"value": "no key"}\n{"key": "k", "value": "1"}\n')
+    with Cluster(1) as cluster, Admin(cluster.bootstrap_servers, timeout_s=10) as admin:
+        admin.create_topic("gone", partitions=1, configs={"cleanup.policy": "compact"})
+        file = RecordFile(tmp_path / "lines", format="json-lines", rejects=tmp_path / "rejects")
+        with pytest.raises(Unreachable):
+            admin.produce("gone", file, delivery_timeout_s=1, progress=lambda step: "needs a key" in step.text and cluster.close())
 
 
 def test_files(admin: Admin, tmp_path: Path) -> None:
