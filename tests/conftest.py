@@ -29,7 +29,8 @@ signal.signal(signal.SIGINT, signal.default_int_handler)
 for client in ("kafka", "aiokafka"):
     logging.getLogger(client).setLevel(logging.CRITICAL + 1)
 
-EXAMPLES_SHORT, EXAMPLES_LONG, EXAMPLES_SOAK = 50, 100, 500  # For each test with Hypothesis, in `scripts/test`, with --all and with --soak.
+EXAMPLES_SHORT, EXAMPLES_LONG, EXAMPLES_SOAK = 25, 100, 500  # For each test with Hypothesis, in `scripts/test`, with --all and with --soak.
+OBJECTS_PER_COLLECTION = 10_000  # With the default of 700, the garbage collector slows all tests down.
 LIMIT_S = 600 * PATIENCE  # For one test with its fixtures. The longest need a fifth of it.
 
 
@@ -56,6 +57,7 @@ def pytest_collection_finish() -> None:
     """Keep the garbage collector away from the modules and the tests. Looking at them would stop all nodes in this process for a while."""
     gc.collect()
     gc.freeze()
+    gc.set_threshold(OBJECTS_PER_COLLECTION)
 
 
 KIT = Path(__file__).parent / "kit"

@@ -67,6 +67,7 @@ def port(request: pytest.FixtureRequest, cluster: Cluster) -> int:
     return port_of(cluster, request.param)
 
 
+@pytest.mark.parametrize("port", [pytest.param("broker", marks=pytest.mark.long), "controller"], indirect=True)
 def test_every_api_and_version(cluster: Cluster, port: int, watched: LogCheck) -> None:
     chance = random.Random(SEED)
     versions = [(api_key, version) for api_key, (low, high) in advertised(port).items() for version in range(low, high + 1)]
@@ -122,6 +123,7 @@ def test_a_frame_that_arrives_byte_by_byte_and_never_ends(port: int, watched: Lo
         assert advertised(port)
 
 
+@pytest.mark.long
 def test_thousands_of_connections_that_close_at_once(port: int, watched: LogCheck) -> None:
     request = frame(encode_request(ApiKey.API_VERSIONS, 0, 1, "hostile", {}))
     for number in range(3000):

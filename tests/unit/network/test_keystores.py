@@ -101,6 +101,7 @@ def test_another_process_reads_the_same(tmp_path: Path, monkeypatch: pytest.Monk
     assert read_apart(good) == expected
 
 
+@pytest.mark.long
 def test_keystores_of_keytool(tmp_path: Path) -> None:
     """Java takes only ASCII in their passwords."""
     if shutil.which("keytool") is None:
