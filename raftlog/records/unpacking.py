@@ -25,7 +25,6 @@ from raftlog.protocol.compression import decompress_bounded
 
 from .text import Consumed, Headers
 
-NO_TIMESTAMP: Final = -1
 SMALL: Final = tuple((byte >> 1) ^ -(byte & 1) for byte in range(0x80))  # The values of the varints of one byte.
 
 
@@ -126,7 +125,7 @@ def _records(content: bytes, header: BatchHeader, partition: TopicPartition, sta
                 raise IndexError
             if start <= offset < end:
                 time_ms = base_ms + delta_ms if fixed_ms is None else fixed_ms
-                yield new(Consumed, (topic, number, offset, None if time_ms == NO_TIMESTAMP else time_ms, key, value, headers, "", "", ()))
+                yield new(Consumed, (topic, number, offset, time_ms, key, value, headers, "", "", ()))
     except IndexError:
         raise CorruptMessage("one of its records is malformed") from None
 

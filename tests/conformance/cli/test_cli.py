@@ -410,7 +410,8 @@ def test_up_continues_with_the_data_of_the_last_start(tmp_path: Path) -> None:
     copy = tmp_path.with_name(f"{tmp_path.name}-copy")
     shutil.copytree(tmp_path, copy)
     process, _ = start_up(copy)
-    assert subprocess.run([*cli, "consume", "kept"], check=True, timeout=TIMEOUT_S, capture_output=True, text=True).stdout == read.stdout
+    read = subprocess.run([*cli, "consume", "kept"], check=True, timeout=TIMEOUT_S, capture_output=True, text=True)
+    assert sorted(read.stdout.split()) == ["1", "2"], "partitions have no order"
     subprocess.run([*cli, "topics", "create", "of-the-copy"], check=True, timeout=TIMEOUT_S, capture_output=True)
     stop_up(process)
     assert not list(tmp_path.rglob("of-the-copy-*")) and list(copy.rglob("of-the-copy-*"))
