@@ -274,6 +274,7 @@ class SchemaRegistry:
             raise self._too_large() from None
         except TopicAuthorizationFailed:
             reason = f"its login may not write to {self._log.topic.name}; use a registry whose login may, such as that of `raftlog up --registry`"
+            reason += ", with basic.auth.user.info=USER:PASSWORD in the client properties"
             raise RegistryError(errors.DENIED, f"This registry may only read schemas: {reason}") from None
         except RaftlogError as error:
             raise RegistryError(errors.STORE_FAILED, f"The cluster did not take the change: {error}") from None

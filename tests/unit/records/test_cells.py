@@ -143,5 +143,9 @@ def test_digits_that_may_be_a_date_or_a_time_are_refused(kind: str, names: str, 
         assert codec.encode(b'{"c": 10226}', 1).endswith(b"\xe4\x9f\x01"), "a number in JSON is what Avro stores"
 
 
+def test_the_number_of_a_present_day_is_read() -> None:
+    assert stored(logical("int", "date"), "20484") == "2026-01-31"
+
+
 def test_the_first_day_in_local_time() -> None:
     assert stored(logical("long", "timestamp-millis"), "0001-01-01 00:00:00").startswith(("0001-01-01", "+0000-12-31"))
