@@ -163,6 +163,7 @@ class LogDirectory:
                 recovery_point=recovery_points.get(name, 0),
                 log_start_offset=log_starts.get(name, 0),
                 clean_shutdown=clean,
+                high_watermark=self.high_watermarks.get(name),
             )
             self._add(log)
             point, cleaned = recovery_points.get(name, 0), self.cleaned_offsets.get(name, 0)

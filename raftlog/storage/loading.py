@@ -7,7 +7,8 @@ indexes, leader epochs and producers are rebuilt from the rest.
 from __future__ import annotations
 
 import logging
-from collections.abc import Generator
+from collections.abc import AsyncGenerator, Generator
+from contextlib import aclosing
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
@@ -40,6 +41,7 @@ from raftlog.storage.segment import (
 )
 
 SEGMENTS_PER_SLICE: Final = 100  # Their files are opened in one turn of the event loop, 0.02 ms each.
+UNCOMMITTED_BYTES_MAX: Final = 16 * 2**20  # Read from each log to find repeated batches. More means an old high watermark.
 
 logger = logging.getLogger(__name__)
 
@@ -66,6 +68,7 @@ class Loader:
     recovery_point: Offset
     log_start_offset: Offset
     clean_shutdown: bool
+    high_watermark: Offset | None = None
     segments: list[Segment] = field(default_factory=list)
     epochs: EpochCache = field(default_factory=EpochCache)
     producers: ProducerStates = field(default_factory=ProducerStates)
@@ -194,15 +197,34 @@ class Loader:
         """Read the producers as of `end_offset` from the newest snapshot and the trusted batches after it."""
         self.snapshots.truncate(end_offset)
         self.producers, position = await in_slices(self.snapshots.read(now_ms=self.clock.expiry_ms()))
+        if self.high_watermark is not None and self.high_watermark < position and len(self.producers):
+            await self._recall_uncommitted(self.high_watermark, position)
+        async for found in self._batches(position, end_offset):
+            self._add_producers(found)
+
+    async def _recall_uncommitted(self, start_offset: Offset, end_offset: Offset) -> None:
+        """A snapshot has only the last batch of each producer. Earlier ones that were not committed are sent again, and must be recognized."""
+        left_bytes = UNCOMMITTED_BYTES_MAX
+        async with aclosing(self._batches(start_offset, end_offset)) as chunks:
+            async for found in chunks:
+                for _, header, _ in found:
+                    self.producers.recall(header)
+                    left_bytes -= header.size_bytes
+                if left_bytes < 0:
+                    self.producers.keep_last_batches()  # Those between the recalled ones and the last are missing.
+                    return
+
+    async def _batches(self, start_offset: Offset, end_offset: Offset) -> AsyncGenerator[list[Found]]:
+        """Yield the trusted batches from `start_offset` to the end of the last segment that begins before `end_offset`."""
         for place, segment in enumerate(self.segments):
-            if segment.base_offset >= end_offset or position >= end_offset:
+            if segment.base_offset >= end_offset or start_offset >= end_offset:
                 break
-            if place + 1 < len(self.segments) and self.segments[place + 1].base_offset <= position:
+            if place + 1 < len(self.segments) and self.segments[place + 1].base_offset <= start_offset:
                 continue
             await segment.load_indexes()
-            scan = Scan(segment.index.position_for(position), segment.size_bytes, crc=False)
+            scan = Scan(segment.index.position_for(start_offset), segment.size_bytes, crc=False)
             async for found in segment.chunks(scan):
-                self._add_producers([item for item in found if item[1].base_offset >= position])
+                yield [item for item in found if item[1].base_offset >= start_offset]
 
     def _add_producers(self, found: list[Found], *, recovered: Segment | None = None) -> None:
         """Replay batches. Aborted transactions are added to the index of a `recovered` segment. The others have theirs."""

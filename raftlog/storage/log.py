@@ -68,6 +68,7 @@ class Log(LogAppends, LogReads, LogCuts):
         recovery_point: Offset = 0,
         log_start_offset: Offset = 0,
         clean_shutdown: bool = False,
+        high_watermark: Offset | None = None,
     ) -> Log:
         """Return the log in `directory`, checked above `recovery_point` unless the shutdown was clean. Raises StorageError.
 
@@ -81,6 +82,7 @@ class Log(LogAppends, LogReads, LogCuts):
             recovery_point=recovery_point,
             log_start_offset=log_start_offset,
             clean_shutdown=clean_shutdown,
+            high_watermark=high_watermark,
         )
         log = cls(directory, await loader.load(), topic_partition=topic_partition, topic_id=topic_id, config=config, clock=clock)
         if not clean_shutdown:

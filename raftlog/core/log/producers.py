@@ -291,6 +291,21 @@ class ProducerStates:
             self.transactions.begin(producer_id, base_offset)
         return None
 
+    def recall(self, header: BatchHeader) -> None:
+        """Add a batch that came before the one that a snapshot has of its producer. Give the batches in the order of the log."""
+        state = self._states.get(header.producer_id)
+        if state is None or not state.batches or header.is_control or header.producer_epoch != state.epoch or header.base_sequence < 0:
+            return
+        if header.last_offset < state.batches[-1].first_offset:
+            batch = AppendedBatch(header.base_sequence, header.last_sequence, header.base_offset, header.last_offset, header.max_timestamp_ms)
+            state.batches.insert(-1, batch)
+            del state.batches[:-BATCHES_KEPT]
+
+    def keep_last_batches(self) -> None:
+        """Undo `recall`."""
+        for state in self._states.values():
+            del state.batches[:-1]
+
     def _end(self, producer_id: ProducerId, state: ProducerState, marker: EndMarker, offset: Offset) -> AbortedTransaction | None:
         state.coordinator_epoch = marker.coordinator_epoch
         start_offset, state.transaction_start = state.transaction_start, None
