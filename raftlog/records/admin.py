@@ -170,7 +170,7 @@ class RecordAdmin(Connected):
         A record is committed only after the caller has asked for the next one, so the record at which a loop fails or breaks is delivered
         again. Records that the filters leave out are committed, too. With `share_group`, records get the answer `acknowledge` in the same
         way, and the iterator ends when none has come for `timeout_s`, or for 15 s at first. After a crash, more records may come again.
-        A release uses up one of a record's deliveries. Without `follow`, the iterator ends when a released record comes back. It raises
+        A release uses up one of a record's deliveries. Without `follow`, it then ends after one fetch, which may not have all records. It raises
         ClientError if the loop is so slow that the locks of a fetch run out.
 
         The memory that it needs does not grow with the topic. To free its connections and leave its group before the end, call its `close`.
@@ -209,7 +209,9 @@ class RecordAdmin(Connected):
         chosen = self._partitions_of(topics, partitions)
         session = self._brokers.live_session()
         with _as_client_errors():
-            decode = _strict(self._open_registry(registry).decoder(topics)) if registry is not None else _without_schema if conditions else None
+            decode: Decode = self._open_registry(registry).decoder(topics) if registry is not None else _without_schema if conditions else None
+        if decode is not None and registry is not None and (key is not None or grep is not None or conditions):
+            decode = _strict(decode)
         if share_group is not None:
             return _read_shared(session, topics, share_group, selection, acknowledge, decode)
         is_alone = group is None
@@ -375,20 +377,20 @@ def _read_shared(
 def _decoded(records: Generator[text.Consumed]) -> Iterator[Record]:
     """Yield the records in their public form."""
     with closing(records):
-        yield from map(record_of, records)
+        yield from (record_of(_checked(found)) for found in records)
+
+
+def _checked(found: text.Consumed) -> text.Consumed:
+    """Raise ClientError for a record that its schema could not decode."""
+    if found.key_problem or found.value_problem or found.plain:
+        problem = found.key_problem or found.value_problem or f"the {found.plain[0]} was not written with a schema registry"
+        raise ClientError(f"{found.topic}-{found.partition}, offset {found.offset}: {problem}")
+    return found
 
 
 def _strict(decode: Callable[[text.Consumed], text.Consumed]) -> Decode:
-    """Raise ClientError for a record that its schema can't decode. A filter would otherwise leave it out, and a group would commit it."""
-
-    def decoded(record: text.Consumed) -> text.Consumed:
-        found = decode(record)
-        if found.key_problem or found.value_problem or found.plain:
-            problem = found.key_problem or found.value_problem or f"the {found.plain[0]} was not written with a schema registry"
-            raise ClientError(f"{found.topic}-{found.partition}, offset {found.offset}: {problem}")
-        return found
-
-    return decoded
+    """Check records before a filter. It would otherwise leave out those that can't be decoded, and a group would commit them."""
+    return lambda record: _checked(decode(record))
 
 
 def _without_schema(record: text.Consumed) -> text.Consumed:

@@ -209,7 +209,7 @@ class Sender:
     def _send_again(self, refresh: Callable[[], None]) -> None:
         """Send the records of refused batches, one in each batch."""
         self._are_alone = True
-        if self._is_overtaken:
+        if self._is_overtaken and not self._has_timed_out:
             self._warn(f"{len(self._again):,} records of refused batches are sent again, so they come after later records, also of the same key")
         while self._again and not self._has_timed_out:
             self._send(self._again.popleft())

@@ -33,14 +33,13 @@ class ShareReader:
     def records(self, *, answer: str, count: int | None = None, follow: bool = False, may_repeat: bool = True) -> Generator[Consumed]:
         """Yield records, and acknowledge them with `answer` after `Events.flush`. Without `follow`, end when no more come. Raises ClientError.
 
-        Unless `may_repeat`, it also ends when a record that it has released comes back: more rounds would use up the record's deliveries.
+        Unless `may_repeat`, it ends after it has released one fetch: more rounds would use up the record's deliveries.
         """
         from confluent_kafka import AcknowledgeType, KafkaError, KafkaException, Message
 
         kind = {ACCEPT: AcknowledgeType.ACCEPT, RELEASE: AcknowledgeType.RELEASE, REJECT: AcknowledgeType.REJECT}[answer]
         consumer, timeout_s = self._consumer, self._session.timeout_s
         yielded = 0
-        released: set[tuple[str, int, int]] = set()
         quiet_since_s, quiet_s_max = time.monotonic(), JOIN_S_MAX
 
         def settle(messages: Sequence[Message], handled: int) -> bool:
@@ -59,16 +58,12 @@ class ShareReader:
                 if not messages:
                     continue
                 wanted = len(messages) if count is None else count - yielded
-                handled, polled_s, is_repeated = 0, time.monotonic(), False
+                handled, polled_s = 0, time.monotonic()
                 try:
                     for message in messages[:wanted]:
                         if (error := message.error()) is not None:
                             raise ClientError(f"{message.topic() or self._group}: {error.str()}")
                         record = consumed(message)
-                        if answer == RELEASE and not may_repeat:
-                            if is_repeated := record[:3] in released:
-                                break
-                            released.add(record[:3])
                         yield record if self._decode is None else self._decode(record)
                         handled += 1
                 except GeneratorExit:  # The caller has stopped early.
@@ -79,7 +74,7 @@ class ShareReader:
                         f"group {self._group}: {len(messages)} records of one fetch took {busy_s:.0f} s, and their locks ran out, so they are "
                         "delivered again. Raise the group's share.record.lock.duration.ms, or lower share.partition.max.record.locks"
                     )
-                if is_repeated:
+                if answer == RELEASE and not may_repeat:
                     return
                 yielded += handled
                 quiet_since_s, quiet_s_max = time.monotonic(), timeout_s

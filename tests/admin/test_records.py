@@ -116,12 +116,13 @@ def test_a_share_group_accepts_only_the_records_that_the_loop_has_finished(admin
     assert values(admin, "jobs", share_group="sharers", follow=True, count=3) == [2, 3, 4]
 
 
-def test_a_released_record_is_seen_once_and_stays_in_the_group(admin: Admin) -> None:
+def test_a_released_record_stays_in_the_group(admin: Admin) -> None:
     admin.create_topic("peeked", partitions=1)
     admin.alter_configs("group", "peekers", configs={"share.auto.offset.reset": "earliest"})
     admin.produce("peeked", map(str, range(3)))
-    assert values(admin, "peeked", share_group="peekers", acknowledge="release") == [0, 1, 2]
-    assert values(admin, "peeked", share_group="peekers", count=3) == [0, 1, 2]
+    for _ in range(3):
+        assert values(admin, "peeked", share_group="peekers", acknowledge="release", count=9)
+    assert sorted(values(admin, "peeked", share_group="peekers", count=3)) == [0, 1, 2]
 
 
 @pytest.mark.long

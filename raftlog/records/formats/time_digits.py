@@ -14,7 +14,7 @@ from .values import Cell
 SPREADSHEET_DAYS: Final = range(25_569, 73_051)  # Spreadsheets count days since 1900. These are the years from 1970 to 2099.
 YEARS: Final = range(1900, 2100)
 DAYS_END: Final = 100_000  # In the year 2243.
-USUAL_DAYS: Final = range(20_000, 22_000)  # From 2024 to 2030. As dates they are the second of a month, and the other days are refused.
+USUAL_DAYS: Final = range(20_000, 22_000)  # From 2024 to 2030. A few could be dates, but files with such dates mostly have others, too.
 USUAL_MS: Final = range(10**12, 4_102_444_800_000)  # From 2001 to 2099. Some of these look like dates by chance.
 CLOCK_MAX: Final = 240_000  # 24:00:00.
 DAY_S: Final = 86_400
