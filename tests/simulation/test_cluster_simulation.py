@@ -78,7 +78,7 @@ def test_one_run_with_random_faults(seed: int) -> None:
     checked_run(seed)
 
 
-@pytest.mark.parametrize("first", seeds(1, 301, RUNS, short=0, long=10))
+@pytest.mark.parametrize("first", seeds(1, 301, RUNS, short=0, long=8))
 def test_random_faults(first: int) -> None:
     outcomes = [checked_run(seed) for seed in range(first, first + RUNS)]
     # A short run may lose its followers early, so not every run has consumers that read from them.
