@@ -41,7 +41,8 @@ from raftlog.storage.segment import (
 )
 
 SEGMENTS_PER_SLICE: Final = 100  # Their files are opened in one turn of the event loop, 0.02 ms each.
-UNCOMMITTED_BYTES_MAX: Final = 16 * 2**20  # Read from each log to find repeated batches. More means an old high watermark.
+UNCOMMITTED_BYTES_MAX: Final = 128 * 2**20  # Read from each log to find repeated batches. More means an old high watermark.
+UNCOMMITTED_BATCHES_MAX: Final = 10_000
 
 logger = logging.getLogger(__name__)
 
@@ -204,13 +205,14 @@ class Loader:
 
     async def _recall_uncommitted(self, start_offset: Offset, end_offset: Offset) -> None:
         """A snapshot has only the last batch of each producer. Earlier ones that were not committed are sent again, and must be recognized."""
-        left_bytes = UNCOMMITTED_BYTES_MAX
+        left_bytes, left_count = UNCOMMITTED_BYTES_MAX, UNCOMMITTED_BATCHES_MAX
         async with aclosing(self._batches(start_offset, end_offset)) as chunks:
             async for found in chunks:
                 for _, header, _ in found:
                     self.producers.recall(header)
                     left_bytes -= header.size_bytes
-                if left_bytes < 0:
+                left_count -= len(found)
+                if left_bytes < 0 or left_count < 0:
                     self.producers.keep_last_batches()  # Those between the recalled ones and the last are missing.
                     return
 

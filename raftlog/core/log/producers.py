@@ -296,7 +296,9 @@ class ProducerStates:
         state = self._states.get(header.producer_id)
         if state is None or not state.batches or header.is_control or header.producer_epoch != state.epoch or header.base_sequence < 0:
             return
-        if header.last_offset < state.batches[-1].first_offset:
+        last = state.batches[-1]
+        is_earlier = 0 < (last.first_sequence - header.last_sequence) % SEQUENCE_END < SEQUENCE_END // 2  # A forgotten producer may begin again.
+        if header.last_offset < last.first_offset and is_earlier:
             batch = AppendedBatch(header.base_sequence, header.last_sequence, header.base_offset, header.last_offset, header.max_timestamp_ms)
             state.batches.insert(-1, batch)
             del state.batches[:-BATCHES_KEPT]

@@ -193,6 +193,17 @@ def test_a_restart_does_not_forget_the_batches_that_are_in_flight(tmp_path: Path
     assert [append(log, idempotent(sequence)).first_offset for sequence in (*known, 6)] == [*known, 6]
 
 
+def test_a_restart_does_not_bring_back_later_sequences_of_a_forgotten_producer(tmp_path: Path) -> None:
+    log = new_log(OsFiles(), str(tmp_path / "flights-3"))
+    for sequence in range(4):
+        append(log, idempotent(sequence))
+    list(log.producers.expire(2**62, expiration_ms=0))
+    append(log, idempotent(0))
+    run(log.close())
+    log = open_log(OsFiles(), str(tmp_path / "flights-3"), clean_shutdown=True, high_watermark=0)
+    assert [one.first_offset for _, state in log.producers.all() for one in state.batches] == [4]
+
+
 def test_a_roll_leaves_a_large_snapshot_to_the_next_flush(tmp_path: Path) -> None:
     """The flush writes it in slices: 100,000 producers take 40 ms or more."""
     directory = tmp_path / "flights-3"
