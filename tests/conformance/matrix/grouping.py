@@ -28,7 +28,9 @@ def shares(bench: Bench, *, other: Client | None = None, other_strategies: Seque
         with bench.member(topic, group, of=other, **second_options) as second:
             wait_for_members(lambda: share(first, second), "both members to have partitions", first, second)
             if (strategies := options.get("strategies")) and options.get("protocol") != "consumer":
-                named = bench.group(group).partition_assignor.lower().removesuffix("assigner")  # kafkajs has its own names.
+                # A group has no assignor during a rebalance, and cooperative members may begin another one.
+                assignor = wait_for(lambda: bench.group(group).partition_assignor, "the group to be stable")
+                named = assignor.lower().removesuffix("assigner")  # kafkajs has its own names.
                 expect(named, (other_strategies or strategies)[-1], "assignor")
             bench.send(topic, spread_records(40))
             wait_for_members(lambda: len(first.values) + len(second.values) >= 40, "both members to read all records", first, second)
