@@ -243,6 +243,7 @@ class _Replay:
             answers = await self._target.ask(exchange.connection, exchange.client_id, ApiKey.FETCH, version, request)
             news = [records for answer in answers for _, _, records in _fetched(answer)]
             if not news:
+                await asyncio.sleep(PAUSE_S)  # An error comes at once.
                 await self._target.look()  # The leader may have changed.
             for records in news:
                 found.update(records)
