@@ -8,9 +8,11 @@ import os
 import re
 import subprocess
 import sys
+import tempfile
 import uuid
 from collections.abc import Iterator
 from typing import Any, Final, Protocol
+from unittest import mock
 
 import pytest
 from raftlog_cli.main import run
@@ -70,8 +72,26 @@ def raftlog(cluster: Served, *arguments: str, stdin: str = "", status: int = 0) 
     return done
 
 
+def run_here(*arguments: str, stdin: str = "", status: int = 0) -> tuple[str, str]:
+    """Run a command in this process, and check its exit status. Return its standard output and error, without what librdkafka logs."""
+    with contextlib.ExitStack() as stack:
+        given, out, err = (stack.enter_context(tempfile.TemporaryFile("w+", encoding="utf-8")) for _ in range(3))
+        given.write(stdin)
+        given.seek(0)
+        with mock.patch.multiple(sys, stdin=given, stdout=out, stderr=err):
+            found = run(list(arguments))
+        out.seek(0)
+        err.seek(0)
+        printed = out.read(), err.read()
+    assert found == status, printed
+    assert "Traceback" not in printed[1]
+    return printed
+
+
 def output(cluster: Served, *arguments: str, stdin: str = "") -> str:
-    return raftlog(cluster, *arguments, stdin=stdin).stdout
+    """Run a command in this process, and return its output."""
+    with in_step(cluster):
+        return run_here(*options_for(cluster), *arguments, stdin=stdin)[0]
 
 
 def from_json(cluster: Served, *arguments: str) -> Any:

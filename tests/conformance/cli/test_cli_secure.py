@@ -22,6 +22,7 @@ from typing import Any
 
 import confluent_kafka
 import pytest
+from command_line import run_here
 from confluent_kafka.schema_registry import Schema, SchemaRegistryClient, SchemaRegistryError
 from matrix.outcome import wait_for
 from raftlog_cli.command import make_session
@@ -60,10 +61,13 @@ def running(directory: Path, *arguments: str) -> Iterator[dict[str, Any]]:
 
 
 def cli(config: Path, *arguments: str, stdin: str = "", status: int = 0) -> str:
-    done = subprocess.run(
-        [*CLI, "--timeout", "60", "--config", str(config), *arguments], input=stdin, capture_output=True, text=True, timeout=TIMEOUT_S
-    )
-    assert done.returncode == status, (done.stdout, done.stderr)
+    return "".join(run_here("--timeout", "60", "--config", str(config), *arguments, stdin=stdin, status=status))
+
+
+def as_process(config: Path, *arguments: str, stdin: str = "") -> str:
+    command = [*CLI, "--timeout", "60", "--config", str(config), *arguments]
+    done = subprocess.run(command, input=stdin, capture_output=True, text=True, timeout=TIMEOUT_S)
+    assert done.returncode == 0, (done.stdout, done.stderr)
     return done.stdout + done.stderr
 
 
@@ -176,12 +180,12 @@ def test_a_secure_cluster(tmp_path: Path) -> None:
         producer = confluent_kafka.Producer(settings)
         producer.produce("orders", b"tea")
         assert producer.flush(TIMEOUT_S) == 0
-        assert cli(admin, "consume", "orders") == "tea\n"
+        assert as_process(admin, "consume", "orders") == "tea\n"
         with Admin(ready["bootstrap_servers"], client_config=settings, timeout_s=60) as library:
             assert [record.value for record in library.consume("orders")] == [b"tea"]
         cli(security / "admin.conf", "users", "set", "anna", "--out", str(anna))
         assert "orders" not in cli(anna, "topics", "list"), "a new user has no rights"
-        cli(admin, "users", "set", "x²😀", stdin="ﬁ 😀\n")
+        as_process(admin, "users", "set", "x²😀", stdin="ﬁ 😀\n")
         odd = 'username="x²😀" password="ﬁ 😀"'
         (tmp_path / "odd.properties").write_text(re.sub(r'username=.*"', odd, anna.read_text()))
         assert "TOPIC" in cli(tmp_path / "odd.properties", "topics", "list")
