@@ -40,6 +40,24 @@ def test_a_cluster_with_a_snapshot_gets_ready_on_other_ports(has_bootstrap_serve
     virtual_time.run(main())
 
 
+def test_controllers_find_each_other_after_all_have_moved() -> None:
+    """The metadata log still has the addresses from before, and there is no snapshot."""
+
+    async def main() -> None:
+        cluster = await started(metadata_log_max_record_bytes_between_snapshots="20000000")
+        await cluster.create("here")
+        for node_id in cluster.node_ids:
+            await cluster.stop(node_id)
+        cluster.move()
+        await cluster.run(*cluster.node_ids)
+        await cluster.create("there")
+        ports = [cluster.ports_of(node_id)[1] for node_id in cluster.voters]
+        await cluster.until(lambda: all(stored_ports(cluster, node_id) == ports for node_id in cluster.voters))
+        await cluster.until(lambda: all(set(node.image.topics) == {"here", "there"} for node in cluster.nodes.values()))
+
+    virtual_time.run(main())
+
+
 def test_another_cluster_at_the_former_address_does_not_stop_the_brokers() -> None:
     async def main() -> None:
         cluster = await started(nodes=2, voters=1)

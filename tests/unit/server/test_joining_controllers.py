@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
-import dataclasses
 from pathlib import Path
 
 import pytest
@@ -83,29 +81,6 @@ def test_a_new_controller_replaces_the_first(tmp_path: Path) -> None:
                 assert "by-two" in second.image.topics
 
     asyncio.run(main())
-
-
-def test_controllers_find_each_other_after_all_have_moved(tmp_path: Path) -> None:
-    """The metadata log still has the addresses from before."""
-
-    async def run_elsewhere(name: str) -> list[set[int]]:
-        own = [settings(tmp_path / str(node_id), node_id=node_id) for node_id in (1, 2, 3)]
-        ports = [each.controller_endpoint.port for each in own]
-        voters = tuple(each.controller_quorum_voters[0] for each in own)
-        async with contextlib.AsyncExitStack() as stack:
-            nodes = await asyncio.gather(
-                *(stack.enter_async_context(running(dataclasses.replace(each, controller_quorum_voters=voters))) for each in own)
-            )
-            await create(nodes[0], name)
-            for node in nodes:
-                await node.metadata.wait_for(lambda image: name in image.topics, timeout_ms=TIMEOUT_MS)
-            for node in nodes:  # The leader writes the new addresses to the log.
-                while [member.addresses[0].port for member in node.controllers.voters.members] != ports:  # noqa: ASYNC110 - no single event tells
-                    await asyncio.sleep(0.05)
-            return [set(node.image.topics) for node in nodes]
-
-    assert asyncio.run(run_elsewhere("here")) == 3 * [{"here"}]
-    assert asyncio.run(run_elsewhere("there")) == 3 * [{"here", "there"}]
 
 
 def test_settings_that_name_no_controller(tmp_path: Path) -> None:
