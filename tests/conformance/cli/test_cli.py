@@ -21,7 +21,7 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 from raftlog.local.ports import free_ports
 from raftlog.testing import Cluster
 from tests.seeds import SEED
-from tests.waiting import PATIENT
+from tests.waiting import PATIENT, eventually
 
 
 @pytest.fixture(scope="module")
@@ -345,8 +345,7 @@ def test_an_interrupted_producer_reports_its_records(cluster: Cluster, cli: Comm
         assert process.stdin is not None and process.stderr is not None
         process.stdin.write("".join(f"{number}\n" for number in range(1000)))
         process.stdin.flush()
-        while cli.json("topics", "describe", "cut")["partitions"][0]["end"] == 0:
-            pass
+        eventually(lambda: cli.json("topics", "describe", "cut")["partitions"][0]["end"])
         process.send_signal(signal.SIGINT)
         assert process.wait(TIMEOUT_S) == 130
         summary, reason = process.stderr.read().splitlines()

@@ -331,7 +331,7 @@ def test_a_follower_serves_new_records(cluster: Cluster) -> None:
     before = bytes_out(cluster)
     consumer = Consumer({"bootstrap.servers": cluster.bootstrap_servers, "group.id": "none", "auto.offset.reset": "earliest", "client.rack": rack})
     consumer.assign([TopicPartition(topic, 0, 0)])
-    for number in range(30):
+    for number in range(8):  # Each takes half a second: the follower learns the high watermark when its next fetch ends.
         produce(cluster, topic, [{"value": str(number).encode()}], acks="all", **{"linger.ms": 0})
         message = consumer.poll(TIMEOUT_S)
         assert message is not None

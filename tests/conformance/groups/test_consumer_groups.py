@@ -14,6 +14,7 @@ from matrix.members import ConfluentMember
 from matrix.reference import PARTITIONS, Reference, spread_records, values
 from test_group_clients import has_committed, kill_coordinator
 
+from raftlog.core.coordinators.groups.consumer import resolving
 from raftlog.testing import Cluster
 
 WAIT_S = 120.0
@@ -112,7 +113,8 @@ def test_the_partitions_of_a_dead_member_are_reassigned(join: Join, cluster: Clu
     wait_for_members(lambda: share(second), "the session of the dead member to end", second)
 
 
-def test_regular_expressions(join: Join, cluster: Cluster) -> None:
+def test_regular_expressions(join: Join, cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(resolving, "RESOLVE_PAUSE_MS", 500)  # tests/scenarios/groups/consumer_regex.txt shows the real pause.
     cluster.create_topic("other")
     first = join(cluster, topic="^t.*")
     wait_for_members(lambda: len(first.assigned) == PARTITIONS, "what matches", first)
@@ -120,9 +122,7 @@ def test_regular_expressions(join: Join, cluster: Cluster) -> None:
     wait_for_members(lambda: share(first, second), "both members with the same expression to have partitions", first, second)
     cluster.create_topic("t2", partitions=2)
     everything = sorted([*(Place("t", number) for number in range(PARTITIONS)), Place("t2", 0), Place("t2", 1)])
-    wait_for_members(
-        lambda: sorted([*first.assigned, *second.assigned]) == everything, "the new topic to be found, after 10 s at most", first, second
-    )
+    wait_for_members(lambda: sorted([*first.assigned, *second.assigned]) == everything, "the new topic to be found", first, second)
 
 
 def test_a_static_member_returns_to_its_partitions(join: Join, cluster: Cluster) -> None:

@@ -161,8 +161,11 @@ def test_several_partitions_and_the_number_of_records(tmp_path: pathlib.Path) ->
 
 def test_a_fetch_waits_for_its_minimum_size(tmp_path: pathlib.Path) -> None:
     async def test(world: World) -> None:
+        member = world.member("m")
+        world.produce("first")
+        assert await member.fetch() == ["first"]  # The share partition is loaded now.
         world.produce("a")
-        waiting = asyncio.create_task(world.member("m").fetch(min_bytes=2 * len(batch("a"))))
+        waiting = asyncio.create_task(member.fetch(min_bytes=2 * len(batch("a")), wait_ms=600_000))
         await asyncio.sleep(0.02)
         assert not waiting.done()
         world.produce("b")

@@ -177,9 +177,9 @@ def test_the_error_for_an_unreachable_cluster(arguments: list[str], capsys: pyte
 
 
 def test_options_after_the_command_take_precedence(capsys: pytest.CaptureFixture[str], closed_port: int) -> None:
-    assert run(["-b", f"127.0.0.1:{closed_port}", "--timeout", "0", "topics", "list"]) == 3
+    assert run(["-b", f"127.0.0.1:{closed_port}", "--timeout", "0.1", "topics", "list"]) == 3
     assert f"127.0.0.1:{closed_port}" in capsys.readouterr().err
-    assert run(["-b", "1.2.3.4:5", "topics", "list", "-b", f"127.0.0.1:{closed_port}", "--timeout", "0"]) == 3
+    assert run(["-b", f"localhost:{closed_port}", "topics", "list", "-b", f"127.0.0.1:{closed_port}", "--timeout", "0.1"]) == 3
     assert f"tried 127.0.0.1:{closed_port}" in capsys.readouterr().err
 
 
