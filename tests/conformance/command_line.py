@@ -8,16 +8,15 @@ import os
 import re
 import subprocess
 import sys
-import tempfile
 import uuid
 from collections.abc import Iterator
 from typing import Any, Final, Protocol
-from unittest import mock
 
 import pytest
 from raftlog_cli.main import run
 
 from raftlog.testing import Cluster
+from tests.in_process import run_here
 from tests.waiting import WAIT_S, catch_up
 
 TIMEOUT_S: Final = WAIT_S
@@ -70,22 +69,6 @@ def raftlog(cluster: Served, *arguments: str, stdin: str = "", status: int = 0) 
     assert done.returncode == status, (done.stdout, done.stderr)
     assert "Traceback" not in done.stderr
     return done
-
-
-def run_here(*arguments: str, stdin: str = "", status: int = 0) -> tuple[str, str]:
-    """Run a command in this process, and check its exit status. Return its standard output and error, without what librdkafka logs."""
-    with contextlib.ExitStack() as stack:
-        given, out, err = (stack.enter_context(tempfile.TemporaryFile("w+", encoding="utf-8")) for _ in range(3))
-        given.write(stdin)
-        given.seek(0)
-        with mock.patch.multiple(sys, stdin=given, stdout=out, stderr=err):
-            found = run(list(arguments))
-        out.seek(0)
-        err.seek(0)
-        printed = out.read(), err.read()
-    assert found == status, printed
-    assert "Traceback" not in printed[1]
-    return printed
 
 
 def output(cluster: Served, *arguments: str, stdin: str = "") -> str:

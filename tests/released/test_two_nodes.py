@@ -15,12 +15,14 @@ import urllib.request
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import pytest
 from confluent_kafka import AcknowledgeType, Consumer, ShareConsumer, TopicPartition
 from stored_cluster import COMMAND, ENVIRONMENT, TIMEOUT_S, ends_of, read, unpack
 
 from raftlog.local.ports import free_ports
+from tests.in_process import run_here
 from tests.waiting import eventually
 
 HOME = "/srv/released"
@@ -47,7 +49,8 @@ class TwoNodes:
     def start(self) -> None:
         for node_id in (1, 2):
             self._start("start", "-c", str(self.directory / f"node-{node_id}" / "server.properties"))
-        self.until(lambda: self.run("--profile", "shop", "topics", "list", check=False))
+        listing = [*COMMAND, "--profile", "shop", "topics", "list"]
+        self.until(lambda: subprocess.run(listing, capture_output=True, timeout=TIMEOUT_S, env=self._environment, check=False).stdout)
         self._start("registry", "-b", str(self.settings["bootstrap.servers"]), "--port", str(self._ports[6]))
         self.until(lambda: self.http("/subjects")[0] == 200)
 
@@ -59,11 +62,10 @@ class TwoNodes:
         eventually(lambda: condition() or any(process.poll() is not None for process in self.processes))
         assert all(process.poll() is None for process in self.processes)
 
-    def run(self, *arguments: str, check: bool = True) -> str:
+    def run(self, *arguments: str) -> str:
         """Run a command. The usual profile says where the cluster is."""
-        done = subprocess.run([*COMMAND, *arguments], capture_output=True, text=True, timeout=TIMEOUT_S, env=self._environment, check=False)
-        assert done.returncode == 0 or not check, done.stderr
-        return done.stdout
+        with mock.patch.dict("os.environ", self._environment, clear=True):
+            return run_here(*arguments)[0]
 
     def document(self, *arguments: str) -> Any:
         return json.loads(self.run("--json", "--timeout", "60", *arguments))

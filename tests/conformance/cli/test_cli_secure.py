@@ -22,7 +22,6 @@ from typing import Any
 
 import confluent_kafka
 import pytest
-from command_line import run_here
 from confluent_kafka.schema_registry import Schema, SchemaRegistryClient, SchemaRegistryError
 from matrix.outcome import wait_for
 from raftlog_cli.command import make_session
@@ -37,6 +36,7 @@ from raftlog.local.node_files import read_properties
 from raftlog.local.ports import free_ports
 from raftlog.registry.embedded import stopping_registries
 from raftlog.server.run import DENIALS_FILE
+from tests.in_process import run_here
 
 TIMEOUT_S = 120.0
 CLI = [sys.executable, "-m", "raftlog_cli"]
