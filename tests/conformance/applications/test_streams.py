@@ -31,12 +31,14 @@ from flights_demo.flights import Event, events, package_directory
 from matrix.programs import JVM
 from matrix.reference import Reference
 
+from raftlog.client.errors import ClientError
+from tests.waiting import WAIT_S, eventually
+
 PROGRAMS = Path(__file__).parents[1] / "clients"
 PYTHON = Path(sys.prefix) / "streams" / "bin" / "python"
 FLIGHTS = 2000
 PARTITIONS = 2
 CLASSPATH = os.environ.get("STREAMS_CLASSPATH")  # clients/FlightStreams.java and Kafka's jars. scripts/conformance --all builds it.
-WAIT_S = 120.0
 READY = "ready"  # A program creates this file when it is ready.
 AWAITED = ("faust",)
 AT_LEAST_ONCE, EXACTLY_ONCE = "at-least-once", "exactly-once"
@@ -93,10 +95,11 @@ def test_exactly_once(program: str, cluster: LocalCluster, tmp_path: Path) -> No
             if number == 0:
                 send_airlines(cluster, program)
             send(cluster, "flights", [(event.key, event.value) for event in life])
-            wait_for_commit(cluster, program, "flights", number * half + 1)
+            # `eventually` looks too rarely: the program must still be at work when the node is killed.
+            wait_until(partial(has_committed, cluster, program, "flights", number * half + 1), what="the first commit", timeout_s=WAIT_S)
             restart_dead_nodes(cluster)  # Not before: Quix Streams stops with an error if a leader changes while it starts.
             cluster.kill(number + 1)
-            wait_until(partial(leads_nothing, cluster, number + 1), what="new leaders", timeout_s=WAIT_S)
+            eventually(partial(leads_nothing, cluster, number + 1), "new leaders", ignoring=ClientError)
             if number == 1:
                 restart_dead_nodes(cluster)
                 wait_for_commit(cluster, program, "flights", len(flights))
@@ -113,7 +116,7 @@ def restart_dead_nodes(cluster: LocalCluster) -> None:
     for node_id in [node.node_id for node in cluster.nodes.values() if not node.running]:
         cluster.start(node_id)
     cluster.wait_ready()
-    wait_until(lambda: not any(map(cluster.under_replicated, topics(cluster))), what="all replicas to be in sync", timeout_s=WAIT_S)
+    eventually(lambda: not any(map(cluster.under_replicated, topics(cluster))), "all replicas to be in sync", ignoring=ClientError)
 
 
 def assert_results(cluster: LocalCluster, program: str, flights: list[Event]) -> None:
@@ -183,7 +186,7 @@ def wait_for_outputs(cluster: LocalCluster, program: str, process: subprocess.Po
 
     left = sum(json.loads(event.value)["dep_delay"] is not None for event in flights)
     wanted = {f"{program}-totals": len(flights), f"{program}-hours": left, f"{program}-named": len(flights)}
-    wait_until(complete, what=f"the outputs {wanted}", timeout_s=WAIT_S)
+    eventually(complete, f"the outputs {wanted}")
     wait_for_commit(cluster, program, "flights", len(flights))
 
 
@@ -194,13 +197,13 @@ def send_airlines(cluster: LocalCluster, program: str) -> None:
     wait_for_commit(cluster, program, "airlines", len(known))
 
 
+def has_committed(cluster: LocalCluster, group: str, topic: str, records: int) -> bool:
+    """True if the group has committed at least this many records of the topic."""
+    return sum(offset for place, offset in reference(cluster).offsets_of(group).items() if place.topic == topic) >= records
+
+
 def wait_for_commit(cluster: LocalCluster, group: str, topic: str, records: int) -> None:
-    """Wait until the group has committed at least this many records of the topic."""
-
-    def is_committed() -> bool:
-        return sum(offset for place, offset in reference(cluster).offsets_of(group).items() if place.topic == topic) >= records
-
-    wait_until(is_committed, what=f"{records} records of {topic} to be committed", timeout_s=WAIT_S)
+    eventually(partial(has_committed, cluster, group, topic, records), f"{records} records of {topic} to be committed")
 
 
 @contextlib.contextmanager
@@ -212,7 +215,7 @@ def running(program: str, cluster: LocalCluster, state: Path, guarantee: str = A
         process = subprocess.Popen([*start_of(program), cluster.bootstrap_servers, str(state), guarantee], stdout=file, stderr=file, cwd=state)
     try:
         if program in AWAITED:
-            wait_until((state / READY).exists, what=f"{program} to be ready", timeout_s=WAIT_S)
+            eventually((state / READY).exists, f"{program} to be ready")
         yield process
         process.terminate()
         process.wait(WAIT_S)

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from typing import Any, Final
 
 import confluent_kafka
-from confluent_kafka import OFFSET_BEGINNING, Consumer, ConsumerGroupTopicPartitions, KafkaException, Message, Producer, TopicPartition
+from confluent_kafka import Consumer, ConsumerGroupTopicPartitions, KafkaException, Message, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient
 from kafka import KafkaAdminClient
 from kafka.errors import KafkaError
@@ -63,9 +63,11 @@ class Reference:
 
     def stored(self, topic: str, *, isolation: str = READ_COMMITTED) -> list[Record]:
         """Return all present records of a topic, in order within each partition."""
-        consumer = self._reader(enable_partition_eof=True, isolation_level=isolation)
+        # The end of a partition shows only in a response without records.
+        consumer = self._reader(enable_partition_eof=True, isolation_level=isolation, fetch_wait_max_ms=50, auto_offset_reset="earliest")
         try:
-            places = [TopicPartition(topic, number, OFFSET_BEGINNING) for number in range(len(self.partitions(topic)))]
+            # With OFFSET_BEGINNING, a new consumer waits half a second before it looks for the offset.
+            places = [TopicPartition(topic, number, 0) for number in range(len(self.partitions(topic)))]
             missing = {place.partition: self._end(place) for place in places}
             consumer.assign(places)
             found: list[Record] = []
