@@ -77,6 +77,12 @@ def output(cluster: Served, *arguments: str, stdin: str = "") -> str:
         return run_here(*options_for(cluster), *arguments, stdin=stdin)[0]
 
 
+def refusal(cluster: Served, *arguments: str, stdin: str = "") -> str:
+    """Run a command that fails in this process, and return its standard error."""
+    with in_step(cluster):
+        return run_here(*options_for(cluster), *arguments, stdin=stdin, status=1)[1]
+
+
 def from_json(cluster: Served, *arguments: str) -> Any:
     return json.loads(output(cluster, "--json", *arguments))
 

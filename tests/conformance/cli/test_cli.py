@@ -1,4 +1,4 @@
-"""The command line with a real cluster, as processes with pipes and exit statuses."""
+"""The command line with a real cluster. Tests of pipes, signals and exit statuses run it as a process."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from random import Random
 from typing import Any
 
 import pytest
-from command_line import TIMEOUT_S, CommandLine, command_for, from_json, output, raftlog, unique
+from command_line import TIMEOUT_S, CommandLine, command_for, from_json, output, raftlog, refusal, unique
 from confluent_kafka import Consumer, Producer, TopicPartition
 
 from raftlog.local.ports import free_ports
@@ -39,7 +39,7 @@ def test_create_describe_and_delete_topics(cluster: Cluster, cli: CommandLine) -
     # --if-not-exists, because brokers repeat a request to the controller if they get no answer in time.
     created = cli("topics", "create", "--if-not-exists", "orders", "-p", "4", "-r", "3", "-c", "min.insync.replicas=2")
     assert created in ("created topic orders\n", "")
-    assert raftlog(cluster, "topics", "create", "orders", status=1).stderr.count("\n") == 1
+    assert refusal(cluster, "topics", "create", "orders").count("\n") == 1
     cli("topics", "create", "orders", "--if-not-exists")
     described = cli.json("topics", "describe", "orders")
     assert described["configs"] == {"min.insync.replicas": "2"}
@@ -47,7 +47,7 @@ def test_create_describe_and_delete_topics(cluster: Cluster, cli: CommandLine) -
     assert {item["topic"] for item in cli.json("topics", "list")} >= {"orders"}
     assert "orders" in cli("topics", "list")
     assert cli("topics", "delete", "orders") == "deleted topic orders\n"
-    assert raftlog(cluster, "topics", "describe", "orders", status=1).stderr == "raftlog: no such topic: 'orders'\n"
+    assert refusal(cluster, "topics", "describe", "orders") == "raftlog: no such topic: 'orders'\n"
 
 
 def test_create_a_topic_with_a_replica_assignment(cluster: Cluster, cli: CommandLine) -> None:
@@ -131,7 +131,7 @@ def test_an_invalid_json_line_is_refused_before_it_is_sent(cluster: Cluster, lin
     topic = unique("strict")
     cluster.create_topic(topic)
     lines = "".join(json.dumps(each) + "\n" for each in ({"key": "k", "value": None}, line, {"value": "never sent"}))
-    summary, problem = raftlog(cluster, "produce", topic, "-J", stdin=lines, status=1).stderr.splitlines()
+    summary, problem = refusal(cluster, "produce", topic, "-J", stdin=lines).splitlines()
     assert summary.startswith("1 sent, 1 acknowledged, 0 failed")
     assert problem.startswith(f"raftlog: line 2 is not a valid record: {reason}")
     assert problem.endswith("; the records before it were sent, nothing after it")
@@ -183,7 +183,7 @@ def test_empty_values_can_be_tombstones(cluster: Cluster, cli: CommandLine) -> N
     cluster.create_topic("tombs", config={"cleanup.policy": "compact"})
     output(cluster, "produce", "tombs", "-K", ":", "--tombstones", stdin="a:1\na:\n")
     assert [json.loads(line)["value"] for line in output(cluster, "consume", "tombs", "--json").splitlines()] == ["1", None]
-    refused = raftlog(cluster, "produce", "tombs", stdin="1\n", status=1).stderr
+    refused = refusal(cluster, "produce", "tombs", stdin="1\n")
     assert "; first failure: topic tombs is compacted, so each record needs a key; see " in refused
 
 
@@ -198,7 +198,7 @@ def test_a_group_continues_at_its_committed_offsets(cluster: Cluster, cli: Comma
     assert cli.json("groups", "describe", "readers")["lag"] == 0
     (listed,) = [group for group in cli.json("groups", "list") if group["group"] == "readers"]
     assert (listed["state"], listed["type"], listed["protocol"]) == ("empty", "classic", "consumer")
-    assert "no such group" in raftlog(cluster, "groups", "describe", "nobody", status=1).stderr
+    assert "no such group" in refusal(cluster, "groups", "describe", "nobody")
 
 
 def test_follow_until_interrupted(cluster: Cluster) -> None:
@@ -267,8 +267,7 @@ def test_members_of_a_share_group(cluster: Cluster, cli: CommandLine) -> None:
 
 def test_the_cause_of_a_refused_record(cluster: Cluster) -> None:
     cluster.create_topic("latest-only", config={"cleanup.policy": "compact"})
-    done = raftlog(cluster, "produce", "latest-only", stdin="no key\n", status=1)
-    assert "topic latest-only is compacted, so each record needs a key" in done.stderr
+    assert "topic latest-only is compacted, so each record needs a key" in refusal(cluster, "produce", "latest-only", stdin="no key\n")
 
 
 def test_refused_lines_go_to_a_file(cluster: Cluster, cli: CommandLine, tmp_path: Path) -> None:
@@ -283,8 +282,8 @@ def test_refused_lines_go_to_a_file(cluster: Cluster, cli: CommandLine, tmp_path
     assert line == f"{refused}: file exists"
 
     table = tmp_path / "table.csv"
-    done = raftlog(cluster, "produce", "picky", "--csv", "--rejects", str(table), stdin='id,name\n1,"a, b"\n2,b,c\n3,d\n', status=1)
-    assert table.read_bytes() == b"id,name\r\n2,b,c\n" and "2 sent, 2 acknowledged" in done.stderr
+    said = refusal(cluster, "produce", "picky", "--csv", "--rejects", str(table), stdin='id,name\n1,"a, b"\n2,b,c\n3,d\n')
+    assert table.read_bytes() == b"id,name\r\n2,b,c\n" and "2 sent, 2 acknowledged" in said
     output(cluster, "produce", "picky", "--rejects", str(tmp_path / "none"), stdin="last\n")
     assert not (tmp_path / "none").exists()
 
