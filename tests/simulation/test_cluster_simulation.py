@@ -73,7 +73,7 @@ def checked_run(seed: int) -> Outcome:
     return outcome
 
 
-@pytest.mark.parametrize("seed", seeds(1, 3, short=2))
+@pytest.mark.parametrize("seed", seeds(1, 3, short=1))
 def test_one_run_with_random_faults(seed: int) -> None:
     checked_run(seed)
 

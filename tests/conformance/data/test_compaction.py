@@ -124,7 +124,7 @@ def is_clean(cluster: Cluster, topic: str) -> bool:
     return cluster.run(look)
 
 
-@pytest.mark.parametrize("codec", ["none", "zstd"])
+@pytest.mark.parametrize("codec", [pytest.param("none", marks=pytest.mark.long), "zstd"])
 def test_a_late_reader_sees_the_last_value_of_each_key(cluster: Cluster, codec: str) -> None:
     cluster.create_topic("t", config={**TOPIC, "min.insync.replicas": 2})
     table: dict[bytes, bytes] = {}

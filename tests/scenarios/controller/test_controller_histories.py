@@ -347,7 +347,7 @@ def applied(image: MetadataImage, batch: CommittedBatch) -> tuple[MetadataImage,
     return apply_batch(image, map(r.decode, batch.records), offset=batch.end_offset, epoch=batch.epoch)
 
 
-@pytest.mark.parametrize("seed", seeds(40, short=20))
+@pytest.mark.parametrize("seed", seeds(40, short=5))
 def test_random_history(seed: int) -> None:
     world = run(simulate(seed))
     assert world.image.offset > 50, f"seed {seed}"

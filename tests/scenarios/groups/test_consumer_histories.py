@@ -269,6 +269,6 @@ class History:
         return f"seed {self.seed}, at {self.world.now_ms} ms: {problem}"
 
 
-@pytest.mark.parametrize("seed", seeds(150, short=10))
+@pytest.mark.parametrize("seed", seeds(150, short=5))
 def test_history(seed: int) -> None:
     History(seed).run()

@@ -61,7 +61,7 @@ def expected(log: list[bytes]) -> tuple[dict[str, int], set[str], set[str]]:
     return {topic: offset for topic, offset in newest.items() if offset is not None}, pending, possible
 
 
-@pytest.mark.parametrize("seed", seeds(100, short=10))
+@pytest.mark.parametrize("seed", seeds(100, short=5))
 def test_the_log_decides_which_offsets_are_committed(seed: int) -> None:
     chance, world = random.Random(seed), World()
     for number in range(STEPS):

@@ -144,7 +144,7 @@ class History:
             assert self.known.told.get(partition, *outcomes) in outcomes, self.where(f"the producer of {partition} was told something else")
 
 
-@pytest.mark.parametrize("seed", seeds(100, short=50))
+@pytest.mark.parametrize("seed", seeds(100, short=10))
 def test_history(seed: int) -> None:
     history = History(seed)
     history.run()

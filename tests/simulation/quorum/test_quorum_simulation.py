@@ -12,7 +12,7 @@ from tests.seeds import seeds
 RUNS = 10  # Per test.
 
 
-@pytest.mark.parametrize("first", seeds(0, 120, RUNS, short=2))
+@pytest.mark.parametrize("first", seeds(0, 120, RUNS, short=1))
 def test_histories(first: int) -> None:
     acknowledged = sum(len(run_history(seed).checker.acknowledged) for seed in range(first, first + RUNS))
     assert acknowledged > 20 * RUNS, "too few records were acknowledged to test anything"

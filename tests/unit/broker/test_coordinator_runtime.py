@@ -34,6 +34,7 @@ from raftlog.errors import (
 )
 from raftlog.ids import Offset
 from raftlog.testing.simulation.virtual_time import VirtualTimeLoop
+from tests.seeds import seeds
 
 SETTINGS = Settings(node_id=1, controller_quorum_voters=("1@127.0.0.1:1",), process_roles=("broker",), offsets_topic_num_partitions=PARTITIONS)
 IDLE_MS = 60_000
@@ -445,7 +446,7 @@ class Tally:
     attempted: Counter[str] = dataclasses.field(default_factory=Counter)
 
 
-@pytest.mark.parametrize("seed", range(30))
+@pytest.mark.parametrize("seed", seeds(30, short=6))
 def test_no_acknowledged_addition_is_lost_or_counted_twice(seed: int):
     chance = random.Random(seed)
     tally = Tally()

@@ -138,7 +138,7 @@ class DirectoryModel:
         del self.records[end:]
 
 
-@pytest.mark.parametrize("seed", seeds(400, short=40))
+@pytest.mark.parametrize("seed", seeds(400, short=10))
 def test_a_log_directory_through_several_lives(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(file_systems, "LOGS_SYNCED_EACH_MAX", seed % 2)  # Half of them close the log as if there were thousands.
     model = DirectoryModel(seed)

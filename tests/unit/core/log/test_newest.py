@@ -11,6 +11,7 @@ from raftlog.core.log.newest import RECORDS_PER_STEP, KeyedRecord, NewestRecords
 from raftlog.errors import CorruptMessage
 from raftlog.protocol.batches import NO_PRODUCER_ID, Compression, Record, decode_records, encode_batch
 from raftlog.protocol.control_records import ControlType, control_record_key
+from tests.seeds import seeds
 
 
 def read(newest: NewestRecords, log: bytes) -> int:
@@ -18,7 +19,7 @@ def read(newest: NewestRecords, log: bytes) -> int:
     return sum(1 for _ in newest.read(log))
 
 
-@pytest.mark.parametrize("seed", range(50))
+@pytest.mark.parametrize("seed", seeds(50, short=10))
 def test_the_survivors_are_the_last_committed_record_of_each_key(seed: int) -> None:
     chance = random.Random(seed)
     log, offset = [], 0
