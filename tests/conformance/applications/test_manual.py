@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import doctest
 import json
 import os
@@ -66,7 +67,8 @@ class Reader:
     def type_python(self, block: str) -> None:
         examples = doctest.DocTestParser().get_doctest(block, self.python_names, "the page", None, 0)
         failures: list[str] = []
-        doctest.DocTestRunner(verbose=False).run(examples, out=failures.append, clear_globs=False)
+        with contextlib.chdir(self.directory):
+            doctest.DocTestRunner(verbose=False).run(examples, out=failures.append, clear_globs=False)
         assert not failures, "".join(failures)
         self.python_names = examples.globs
 
