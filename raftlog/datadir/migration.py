@@ -6,6 +6,7 @@ disk is changed.
 
 from __future__ import annotations
 
+import json
 import os
 from collections.abc import Collection, Iterator, Mapping
 from pathlib import Path
@@ -87,7 +88,7 @@ def to_kafka(config: Path) -> Examined:
         cluster_id=identity.cluster_id,
         node_id=identity.node_id,
         directories=_directories(settings),
-        obstacles=tuple(_small_segments(settings, image)),
+        obstacles=(*_small_segments(settings, image), *_outdated_vote(settings, image)),
         notes=(f"these settings have no meaning in Kafka, so they are left out: {', '.join(own)}",) if own else (),
         settings=converted,
         text=edit_properties(_text(config), dict.fromkeys(texts) | converted),
@@ -229,6 +230,21 @@ def _small_segments(settings: Settings, image: MetadataImage) -> Iterator[str]:
             resource = f"topic {name}" if kind == r.RESOURCE_TOPIC else f"broker {name or 'default'}"
             command = shell_command("raftlog", "configs", "set", names=[*resource.split(" ", 1), f"{config}={KAFKAS_SEGMENT_BYTES_MIN}"])
             yield f"{resource} has {config}={configs[config]}, {too_small}: start the node again, run `{command}`, and stop it"
+
+
+def _outdated_vote(settings: Settings, image: MetadataImage) -> Iterator[str]:
+    """Earlier releases kept a controller's vote for itself after the election. See `Journal._encode_state`."""
+    if not settings.is_controller:
+        return
+    path = f"{os.path.abspath(settings.metadata_directory)}/{METADATA_TOPIC}-0/{STATE_FILE}"
+    try:
+        state = json.loads(OsFiles().read(path))
+        is_open = state["votedId"] == settings.node_id != state["leaderId"] and len(state["currentVoters"]) > 1
+        is_outdated = is_open and state["leaderEpoch"] == image.epoch
+    except (ValueError, KeyError, TypeError):  # Only Kafka writes other fields.
+        return
+    if is_outdated:
+        yield f"{path} has a vote of an earlier release, with which Apache Kafka may exit: start the cluster once with this release, and stop it"
 
 
 def _remote_topics(settings: Settings, image: MetadataImage) -> Iterator[str]:

@@ -131,6 +131,7 @@ class Journal:
         self._dirty = False  # True if a file has data that is not synced.
         self._term = 0
         self._voted_for: NodeId | None = None
+        self._has_won = False  # True if this voter was elected in its term.
         self._state_dirty = False
         self._synced_offset: Offset = 0  # Everything before it is on disk.
         self._promised_offset: Offset = 0  # The same, as noted in the state file. A log that ends earlier is damaged.
@@ -221,6 +222,9 @@ class Journal:
         """
         if index != self.last_index + 1 or term < self._entries[-1][2]:
             raise JournalDiverged(f"entry {index} of term {term} can't follow entry {self.last_index} of term {self._entries[-1][2]}")
+        if term == self._term and self._is_candidate:  # The election is decided. Only the winner adds a no-op without a batch.
+            self._has_won = command == KIND_NO_OP
+            self._state_dirty = True
         if command == KIND_NO_OP:
             command = self._no_op(term)
         header = parse_header(command, 1)
@@ -251,9 +255,15 @@ class Journal:
         return KIND_NO_OP + batch
 
     def set_term(self, term: int, voted_for: NodeId | None) -> None:
+        self._has_won &= term == self._term
         self._term = term
         self._voted_for = voted_for
         self._state_dirty = True
+
+    @property
+    def _is_candidate(self) -> bool:
+        """True if this voter has voted for itself, and has no entry of that term yet."""
+        return self._voted_for == self._node_id and self._entries[-1][2] < self._term
 
     def sync(self) -> None:
         """Write entries, term and vote to disk, if any has changed. Raises StorageError."""
@@ -303,13 +313,17 @@ class Journal:
         """Encode Kafka's `quorum-state` file, version 0.
 
         Kafka does not use `appliedOffset`. Here it is the offset up to which the log was on disk. `votersOffset` is this project's own.
+
+        Kafka takes a vote for the node itself for an open election, and may exit if the log has an entry of that epoch. So the winner is
+        stored as the leader instead, as in Kafka. The vote of a loser is dropped: the winner's majority does not include it.
         """
+        is_decided = self._has_won or (self._voted_for == self._node_id and not self._is_candidate)
         return json.dumps(
             {
                 "clusterId": "",
-                "leaderId": NO_NODE,
+                "leaderId": self._node_id if self._has_won else NO_NODE,
                 "leaderEpoch": self._term,
-                "votedId": NO_NODE if self._voted_for is None else self._voted_for,
+                "votedId": NO_NODE if self._voted_for is None or is_decided else self._voted_for,
                 "appliedOffset": self._synced_offset,
                 "currentVoters": [{"voterId": voter} for voter in sorted(self.voters.in_force.ids)],
                 "data_version": 0,
@@ -371,6 +385,7 @@ class Journal:
         while self._segments:
             self._drop_segment(self._segments.pop())  # The newest first, so that a crash leaves no gap.
         self._files.sync_directory(self._directory)
+        self._state_dirty |= self._is_candidate and snapshot.id.epoch == self._term
         self._entries = [(b"", snapshot.index, snapshot.id.epoch)]
         self._base_offsets = [snapshot.id.end_offset]
         self._positions = [0]
@@ -423,6 +438,7 @@ class Journal:
             self.reset(anchor, voters)
             return
         self._number(stored, anchor, below)
+        self._state_dirty |= self._voted_for == self._node_id and not self._has_won and not self._is_candidate  # From an earlier release.
 
     def _check_complete(self, stored: list[_Stored], anchor: Snapshot, *, has_state: bool) -> None:
         """Raise StorageError if synced entries are missing. The voter may have acknowledged them, so it must not take part."""
@@ -483,6 +499,7 @@ class Journal:
             term, voted_for = int(state["leaderEpoch"]), int(state["votedId"])
             if voted_for == NO_NODE:
                 voted_for = int(state["leaderId"])  # Kafka stores the leader of the term. This node must not vote for another one in it.
+            self._has_won = state.get("leaderId") == self._node_id
             self._promised_offset = int(state.get("appliedOffset", 0))
             self._voters_end_offset = int(state.get("votersOffset", 0))
         except (ValueError, KeyError, TypeError, AttributeError) as error:

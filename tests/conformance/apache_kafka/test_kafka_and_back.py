@@ -15,6 +15,7 @@ import threading
 import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
+from typing import Any
 
 import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
@@ -27,6 +28,7 @@ from stored_cluster import COMMAND, ENVIRONMENT, StoredCluster, read
 NODES = (1, 2, 3)
 RECORDS = 1500
 WRITTEN = "written"  # The topic that a client writes to all the time.
+DEFAULTS = "configs of broker default"
 PAUSE_S = 0.02
 START_TIMEOUT_S = 300
 SETTINGS = {
@@ -119,6 +121,12 @@ def state(cluster: StoredCluster) -> dict[str, object]:
     return found
 
 
+def without_own_setting(found: dict[str, Any]) -> dict[str, Any]:
+    """Kafka stores a setting that only raftlog knows, but hides its value."""
+    shown = [config for config in found[DEFAULTS]["configs"] if config["name"] != "schema.registry.acls.enable"]
+    return found | {DEFAULTS: shown}
+
+
 @pytest.mark.skipif(shutil.which("java") is None or "KAFKA_CLASSPATH" not in os.environ, reason="Apache Kafka needs java and KAFKA_CLASSPATH")
 def test_to_apache_kafka_and_back(tmp_path: Path) -> None:
     directory = tmp_path / "cluster"
@@ -141,11 +149,11 @@ def test_to_apache_kafka_and_back(tmp_path: Path) -> None:
     java = ("java", "-Xmx800m", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", os.environ["KAFKA_CLASSPATH"], "kafka.Kafka")
     with running([[*java, path] for path in migrated(directory, "to-kafka")], directory, cluster):
         with writer.turn:
-            assert state(cluster) == expected
+            assert without_own_setting(state(cluster)) == without_own_setting(expected)
         cluster.produce("tx", records(5, "in Kafka"), transactional_id="tx-commit").commit_transaction(START_TIMEOUT_S)
         cluster.run("topics", "create", "from-kafka", "-p", 3)
         with writer.turn:
-            expected = state(cluster)
+            expected = state(cluster) | {DEFAULTS: expected[DEFAULTS]}
     for number in NODES:
         shutil.copy(directory / f"node-{number}" / "kafka.properties", directory / f"node-{number}" / "server.properties")
     with running([[*COMMAND, "start", "-c", path] for path in migrated(directory, "from-kafka")], directory, cluster):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import hashlib
+import json
 import random
 from collections.abc import AsyncIterator, Mapping
 from pathlib import Path
@@ -51,6 +52,25 @@ async def running(pairs: Mapping[str, str]) -> AsyncIterator[Node]:
 
 def content(directory: Path) -> dict[str, str]:
     return {str(path.relative_to(directory)): hashlib.sha256(path.read_bytes()).hexdigest() for path in directory.rglob("*") if path.is_file()}
+
+
+def test_a_vote_of_an_earlier_release_is_an_obstacle(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    directory = tmp_path / "node"
+    pairs = prepare(directory)
+
+    async def start_and_stop() -> None:
+        async with running(pairs):
+            pass
+
+    asyncio.run(start_and_stop())
+    path = directory / "data" / "__cluster_metadata-0" / "quorum-state"
+    state = json.loads(path.read_text())
+    assert (state["leaderId"], state["votedId"]) == (1, -1)
+    path.write_text(json.dumps(state | {"leaderId": -1, "votedId": 1, "currentVoters": [{"voterId": 1}, {"voterId": 2}]}))
+    assert run(["migrate", "to-kafka", str(directory)]) == 1
+    assert "start the cluster once with this release" in "".join(capsys.readouterr())
+    asyncio.run(start_and_stop())
+    assert run(["migrate", "to-kafka", str(directory)]) == 0
 
 
 def test_there_and_back(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -81,6 +81,42 @@ def test_the_state_file_is_kafkas_quorum_state() -> None:
     assert (again.term, again.voted_for) == (7, 2)
 
 
+def stored_election(files: MemoryFiles) -> tuple[int, int]:
+    state = json.loads(files.read(f"{DIRECTORY}/quorum-state"))
+    return state["leaderId"], state["votedId"]
+
+
+@pytest.mark.parametrize("end", ["wins", "gets an entry", "gets a snapshot"])
+def test_a_decided_election_is_not_stored_as_an_open_one(end: str) -> None:
+    """Apache Kafka would ask for votes in an epoch that its log already has, and exit."""
+    files = MemoryFiles()
+    journal = opened(files)
+    journal.set_term(7, 1)
+    journal.sync()
+    assert stored_election(files) == (-1, 1)
+    snapshot = Snapshot(SnapshotId(20, 7), 9) if end == "gets a snapshot" else None
+    if snapshot is None:
+        journal.add(KIND_NO_OP if end == "wins" else propose_command([b"a"], epoch=7, now_ms=5), 2, 7)
+    else:
+        journal.reset(snapshot)
+    journal.sync()
+    assert stored_election(files) == (1 if end == "wins" else -1, -1)
+    again = opened(files, snapshot)
+    assert again.voted_for == (1 if end == "wins" else None)
+    again.set_term(8, 1)
+    again.sync()
+    assert stored_election(files) == (-1, 1)
+
+
+def test_the_vote_of_an_earlier_release_for_itself_is_dropped_if_the_log_has_that_term() -> None:
+    files, path = MemoryFiles(), f"{DIRECTORY}/quorum-state"
+    fill(opened(files), 1, term=7)
+    files.replace(path, files.read(path).replace(b'"votedId":-1', b'"votedId":1'))
+    assert stored_election(files) == (-1, 1)
+    opened(files).sync()
+    assert stored_election(files) == (-1, -1)
+
+
 def test_sync_does_nothing_without_changes() -> None:
     operations: list[str] = []
     files = MemoryFiles(lambda operation, path: operations.append(operation))
