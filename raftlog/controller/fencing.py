@@ -138,12 +138,15 @@ class Fencing:
             settings=self._settings,
             cluster_id=self._cluster_id,
             next_offset=image.offset,
-            session_alive=self._sessions.is_held(request.broker_id, now_ms=now_ms, is_rival=is_rival),
+            session_alive=self._sessions.is_held(request.broker_id, now_ms=now_ms, is_rival=is_rival, incarnation_id=request.incarnation_id),
             witness=self._witness,
         )
         self._heard(request.broker_id, decision.reply["broker_epoch"])
         features = {feature.name: FeatureRange(feature.min_supported_version, feature.max_supported_version) for feature in request.features}
-        self._sessions.touch(request.broker_id, decision.reply["broker_epoch"], now_ms=now_ms, timeout_ms=timeout_ms_of(features, self._settings))
+        timeout_ms = timeout_ms_of(features, self._settings)
+        self._sessions.touch(
+            request.broker_id, decision.reply["broker_epoch"], now_ms=now_ms, timeout_ms=timeout_ms, incarnation_id=request.incarnation_id
+        )
         logger.info("broker %d registered with epoch %d", request.broker_id, decision.reply["broker_epoch"])
         return decision
 
@@ -154,7 +157,9 @@ class Fencing:
         self._heard(node_id, request.broker_epoch)
         broker = image.brokers[node_id]
         timeout_ms = timeout_ms_of(broker.features, self._settings)
-        self._sessions.touch(node_id, request.broker_epoch, now_ms=self._clock.monotonic_ms(), timeout_ms=timeout_ms)
+        self._sessions.touch(
+            node_id, request.broker_epoch, now_ms=self._clock.monotonic_ms(), timeout_ms=timeout_ms, incarnation_id=broker.incarnation_id
+        )
         was_fenced = broker.fenced
         if was_fenced != decision.reply["is_fenced"]:
             yield  # A heartbeat that changes nothing is decided in one step.

@@ -62,7 +62,7 @@ def decide_register(
         raise InconsistentClusterId(f"Expected cluster ID {cluster_id}, but got cluster ID {request.cluster_id}")
     existing = image.brokers.get(request.broker_id)
     renewed = existing is not None and existing.incarnation_id == request.incarnation_id
-    if existing is not None and not renewed and not existing.fenced and session_alive:
+    if session_alive and not renewed and (existing is None or not existing.fenced):  # An unregistered process that is alive registers again.
         raise DuplicateBrokerRegistration("Another broker is registered with that broker id.")
     if request.is_migrating_zk_broker:
         raise BrokerIdNotRegistered("Controller does not support registering ZK brokers.")

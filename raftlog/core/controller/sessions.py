@@ -6,6 +6,7 @@ says that in its registration. Those of Kafka and of the first release send one 
 
 from __future__ import annotations
 
+import uuid
 from collections.abc import Iterable, Mapping
 from typing import Final
 
@@ -40,6 +41,7 @@ class BrokerSession(Struct):
     heard: bool = False  # This controller has had a request from the broker.
     gone: bool = False
     lost: bool = False
+    incarnation_id: uuid.UUID | None = None  # Known once it is heard.
 
 
 class BrokerSessions:
@@ -52,13 +54,14 @@ class BrokerSessions:
         """Replace all sessions."""
         self._sessions = dict(sessions)
 
-    def touch(self, node_id: NodeId, epoch: BrokerEpoch, *, now_ms: int, timeout_ms: int) -> BrokerSession:
+    def touch(self, node_id: NodeId, epoch: BrokerEpoch, *, now_ms: int, timeout_ms: int, incarnation_id: uuid.UUID | None = None) -> BrokerSession:
         """Renew the session of a broker. One of an older epoch is replaced."""
         session = self._sessions.get(node_id)
         if session is None or session.epoch != epoch:
             session = self._sessions[node_id] = BrokerSession(epoch, now_ms, timeout_ms)
         session.contact_ms = now_ms
         session.timeout_ms = timeout_ms
+        session.incarnation_id = incarnation_id
         session.heard = True
         session.gone = session.lost = False
         return session
@@ -78,13 +81,15 @@ class BrokerSessions:
         session = self._sessions.get(node_id)
         return session is not None and not session.lost and now_ms < session.contact_ms + session.timeout_ms
 
-    def is_held(self, node_id: NodeId, *, now_ms: int, is_rival: bool = False) -> bool:
-        """Return whether no other process may register with this id, because the registered one is alive.
+    def is_held(self, node_id: NodeId, *, now_ms: int, is_rival: bool = False, incarnation_id: uuid.UUID | None = None) -> bool:
+        """Return whether the process `incarnation_id` may not register with this id, because another one is alive.
 
         A new active controller does not know that before the first heartbeat. Until then only a rival waits, and a restart does not.
         """
         session = self._sessions.get(node_id)
-        return session is not None and (session.heard or is_rival) and not session.gone and self.is_alive(node_id, now_ms=now_ms)
+        if session is None or (incarnation_id is not None and session.incarnation_id == incarnation_id):
+            return False
+        return (session.heard or is_rival) and not session.gone and self.is_alive(node_id, now_ms=now_ms)
 
     def expired(self, node_ids: Iterable[NodeId], *, now_ms: int) -> list[NodeId]:
         """Return the brokers whose session has ended."""
