@@ -63,7 +63,7 @@ class FollowedLeaders:
                 del self._fetchers[node_id]
                 fetcher.stop()
             else:
-                fetcher.run(self._endpoint(image, node_id))
+                fetcher.run(image.address_of(node_id, self._settings.inter_broker_listener_name))
 
     def abandon(self) -> None:
         self._closed = True
@@ -94,8 +94,3 @@ class FollowedLeaders:
             self._fetchers[following.leader] = fetcher
         fetcher.add(partition, following.leader_epoch)
         self._leader_of[partition] = following.leader
-
-    def _endpoint(self, image: MetadataImage, node_id: NodeId) -> tuple[str, int] | None:
-        broker = image.brokers.get(node_id)
-        endpoint = None if broker is None else broker.endpoints.get(self._settings.inter_broker_listener_name)
-        return None if endpoint is None else (endpoint.host, endpoint.port)

@@ -10,12 +10,11 @@ import contextlib
 import logging
 import os
 from collections.abc import Callable
-from itertools import islice
 from typing import Final, NamedTuple
 
 from raftlog.background import OccasionalWork
+from raftlog.broker.replication.cancelled_copies import CancelledCopies, LogEnd
 from raftlog.broker.replication.hosted import HostedPartitions
-from raftlog.broker.replication.leader_copies import LogEnd, held_by_leader
 from raftlog.broker.replication.partition import Partition
 from raftlog.config.node import Settings
 from raftlog.config.topic import TopicConfig
@@ -23,7 +22,7 @@ from raftlog.core.metadata.image import MetadataImage
 from raftlog.core.replication.keeping import reason_at_removal, reason_at_restart, reason_at_truncation
 from raftlog.environment import Environment
 from raftlog.errors import StorageError
-from raftlog.ids import NO_LEADER_EPOCH, NO_NODE, NO_UUID, DirectoryId, LeaderEpoch, Offset, TopicId, TopicPartition, format_uuid, parse_uuid
+from raftlog.ids import NO_LEADER_EPOCH, NO_NODE, NO_UUID, DirectoryId, LeaderEpoch, Offset, TopicId, TopicPartition, format_uuid
 from raftlog.network.peer_login import PeerLogin
 from raftlog.protocol.aside_report import AsideReport, Kept, Waiting
 from raftlog.storage import aside
@@ -34,7 +33,6 @@ from raftlog.storage.manager import LogManager
 from raftlog.text.shell import shell_command
 
 ANY_ADDRESS: Final = "HOST:PORT"
-LOGS_PER_REQUEST_MAX: Final = 100  # They are also renamed in one turn of the event loop.
 CLOSE_WAIT_S: Final = 3.0
 
 logger = logging.getLogger(__name__)
@@ -58,8 +56,7 @@ class SetAside(OccasionalWork):
         self._logs = logs
         self._hosted = hosted
         self._settings = settings
-        self._login = login
-        self._cancelled: dict[str, tuple[LogEnd, Aside]] = {}  # Copies of cancelled moves. They are deleted if the leader has their records.
+        self._cancelled = CancelledCopies(environment.network, hosted, settings, login)
         self._known: dict[str, Aside] = {}
         self._incomplete: dict[str, Aside] = {}
         self._unfinished_search = True
@@ -75,7 +72,7 @@ class SetAside(OccasionalWork):
 
     async def close(self) -> None:
         """Give the leaders of cancelled moves a moment to answer. Otherwise the next start reports the copies as set aside."""
-        if self._cancelled:
+        if self._cancelled.copies:
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(self.settled(), CLOSE_WAIT_S)
         await super().close()
@@ -180,7 +177,7 @@ class SetAside(OccasionalWork):
             return False
         end = LogEnd(partition.name, _last_epoch(log), log.log_end_offset)
         if renamed := self._rename(directory, log, "the move of this replica was cancelled, and the only other one did not confirm that it has them"):
-            self._cancelled[renamed[0]] = (end, renamed[1])
+            self._cancelled.copies[renamed[0]] = (end, renamed[1])
             self.wake()
         return True
 
@@ -283,7 +280,7 @@ class SetAside(OccasionalWork):
         if self._unfinished_search:
             await self._search()
             self._unfinished_search = False
-        while self._incomplete or self._cancelled:
+        while self._incomplete or self._cancelled.copies:
             if not self._incomplete:
                 await self._judge_cancelled()
                 continue
@@ -294,19 +291,9 @@ class SetAside(OccasionalWork):
                 logger.warning("the records in %s get their description at the next start: %s", path, error)
 
     async def _judge_cancelled(self) -> None:
-        """Ask one leader about the copies of cancelled moves."""
-        addresses = {path: self._leader_address(end.name) for path, (end, _) in self._cancelled.items()}
-        address = next(iter(addresses.values()))
-        copies = {path: self._cancelled[path] for path in islice((path for path in addresses if addresses[path] == address), LOGS_PER_REQUEST_MAX)}
-        ends = [end for end, _ in copies.values()]
-        held = await held_by_leader(self._environment.network, self._login, address, ends, own_id=self._hosted.node_id) if address else set()
-        needless = []
-        for path, (end, found) in copies.items():
-            del self._cancelled[path]
-            if end in held or parse_uuid(found.topic_id) in self._hosted.image.deletions:
-                needless.append(path)
-            else:
-                self._announce(path, found)
+        needless, kept = await self._cancelled.judge()
+        for path, found in kept.items():
+            self._announce(path, found)
         await asyncio.gather(*map(self._delete, needless))  # All are renamed at once, so that a stop leaves none that looks set aside.
 
     async def _delete(self, path: str) -> None:
@@ -314,12 +301,6 @@ class SetAside(OccasionalWork):
             await aside.remove(self._files, path)
         except StorageError as error:
             logger.warning("%s stays on disk until the next start: %s", path, error)
-
-    def _leader_address(self, name: TopicPartition) -> tuple[str, int] | None:
-        state = self._hosted.image.partition(name)
-        broker = None if state is None else self._hosted.image.brokers.get(state.leader)
-        endpoint = None if broker is None else broker.endpoints.get(self._settings().inter_broker_listener_name)
-        return None if endpoint is None else (endpoint.host, endpoint.port)
 
     async def _search(self) -> None:
         for directory in self._logs.online:
@@ -329,7 +310,7 @@ class SetAside(OccasionalWork):
                 directory.fail(error)
                 continue
             for path in paths:
-                if path not in self._known and path not in self._cancelled:
+                if path not in self._known and path not in self._cancelled.copies:
                     self._adopt(path)
                 await asyncio.sleep(0)
 

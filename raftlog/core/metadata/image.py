@@ -69,6 +69,11 @@ class MetadataImage(Struct, frozen=True, kw_only=True):
         name = self.topic_names.get(topic_id)
         return None if name is None else self.topics[name]
 
+    def address_of(self, node_id: NodeId, listener: str) -> tuple[str, int] | None:
+        broker = self.brokers.get(node_id)
+        endpoint = None if broker is None else broker.endpoints.get(listener)
+        return None if endpoint is None else (endpoint.host, endpoint.port)
+
     def load(self, node_id: NodeId) -> BrokerLoad:
         return self.loads.get(node_id, NO_LOAD)
 
