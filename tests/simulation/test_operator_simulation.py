@@ -47,6 +47,14 @@ def test_rare_orders_of_events_raise_no_false_alarm(seed: int) -> None:
     assert not simulate(seed).problems
 
 
+@pytest.mark.soak
+@pytest.mark.parametrize(
+    "seed", [7209, 7502, 7909, 8001, 8018], ids=["late advice", "consent", "twin without a quorum", "snapshot", "unregistered successor"]
+)
+def test_rarer_orders_of_events_raise_no_alarm(seed: int) -> None:
+    assert not simulate(seed).problems
+
+
 @pytest.mark.long
 def test_a_cancelled_move_keeps_the_last_copy_if_the_only_replica_in_sync_is_dead() -> None:
     assert not simulate(6007).problems

@@ -339,6 +339,7 @@ class Operator(Nemesis):
         machine = chance.choice(brokers)
         async with self._working_on(fault, machine):
             twin = cluster.add_machine(node_of(machine))
+            cluster.twins.append(twin)
             is_clone = chance.random() < 0.5
             for mount in MOUNTS if is_clone else ():
                 cluster.disks[twin].exchange(mount, cluster.disks[machine].copy(mount))
@@ -368,6 +369,13 @@ class Operator(Nemesis):
         cluster.give_up(machine)
         await asyncio.sleep(fault.for_s)
         self._start(struck)
+
+    async def attend(self) -> None:
+        """Follow the advice of nodes that have ended after the last fault, and start them again."""
+        cluster = self._cluster
+        for machine in cluster.node_ids:
+            if machine in cluster.may_end and machine in cluster.last_words and self._is_free(machine):
+                await self._bring_back(machine)
 
     async def replace_dead(self) -> None:
         if self.dead is not None:

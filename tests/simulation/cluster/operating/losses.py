@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextlib
 import uuid
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from typing import Final, NamedTuple
 
 from tests.simulation.cluster.operating.segments import Content, Stored
@@ -80,10 +80,13 @@ class Losses:
             aside.update(*content.aside.values())
         return in_logs, aside
 
-    def check(self, read: Mapping[Place, list[Stored]], *, are_elections_clean: bool) -> list[str]:
-        """Return the problems. `read` is what a consumer got from each partition."""
-        aside = {f"{path} of node {node_id}": values for node_id, content in self._disks() for path, values in content.aside.items()}
-        kept = set().union(*aside.values())
+    def check(self, read: Mapping[Place, list[Stored]], *, are_elections_clean: bool, snapshot_readers: Container[int] = ()) -> list[str]:
+        """Return the problems. `read` is what a consumer got from each partition.
+
+        `snapshot_readers` are the nodes that began with a metadata snapshot. They can't know that the elections before it were clean.
+        """
+        aside = [(node_id, path, values, content) for node_id, content in self._disks() for path, values in content.aside.items()]
+        kept = set().union(*(values for _, _, values, _ in aside))
         readable = {(place, record) for place, records in read.items() for record in records}
         wrong: defaultdict[tuple[str, Place], list[int]] = defaultdict(list)
         for place, records in read.items():
@@ -100,6 +103,7 @@ class Losses:
             elif place not in self.consents | self.deceived and value not in self._gone_from_logs:
                 wrong[UNREADABLE, place].append(offset)
         problems = [f"{kind}: {len(offsets)} of {place}, at offsets {min(offsets)} to {max(offsets)}" for (kind, place), offsets in wrong.items()]
-        if are_elections_clean:
-            problems += [f"{NEEDLESSLY_ASIDE}: {len(values)} records in {path}" for path, values in aside.items()]
+        for node_id, path, values, content in aside if are_elections_clean else ():
+            if not (node_id in snapshot_readers and path in content.after_snapshot):
+                problems.append(f"{NEEDLESSLY_ASIDE}: {len(values)} records in {path} of node {node_id}")
         return problems

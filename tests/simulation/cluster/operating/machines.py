@@ -56,6 +56,7 @@ class Machines(FragileCluster):
         self.given_up: set[int] = set()  # Machines whose disks count as destroyed. A process may still run there.
         self.may_end: set[int] = set()  # Machines whose node has a reason to refuse its start, or to stop.
         self.with_stale_metadata: set[int] = set()  # Their node learns that only when it reaches another voter, which may be much later.
+        self.twins: list[int] = []  # Machines that were started with the id of a node that runs.
         self.last_words: dict[int, str] = {}  # Why the latest process of a machine has ended by itself.
         self._new: set[int] = set()  # Machines that have not opened their disks yet.
         self._pauses: Counter[str] = Counter()
@@ -255,6 +256,8 @@ class Machines(FragileCluster):
         if machine in self.with_stale_metadata and "knows a newer metadata log" in reason:
             self.with_stale_metadata.discard(machine)
             self.may_end.add(machine)
+        if any(f"has registered as broker {node_of(machine)}, at 127.0.0.1:{self.port_of(twin)}." in reason for twin in self.twins):
+            self.may_end.add(machine)  # Without a quorum, it learns that only after the twin is gone.
         if machine not in self.may_end:
             self.failures.append(f"node failed: {machine} at {self.loop.time():.3f} s: {reason}")
         await self._exit(machine, node, is_started=is_started)

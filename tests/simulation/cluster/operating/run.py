@@ -16,7 +16,7 @@ from tests.simulation.cluster.checkers import same_images
 from tests.simulation.cluster.operating.commands import ORDERS, PAIRS, UNCLEAN, Commands
 from tests.simulation.cluster.operating.events import Operator, until
 from tests.simulation.cluster.operating.losses import Place
-from tests.simulation.cluster.operating.machines import Machines
+from tests.simulation.cluster.operating.machines import Machines, node_of
 from tests.simulation.cluster.operating.plans import OperatorPlan, plan
 from tests.simulation.cluster.operating.segments import Stored
 from tests.simulation.cluster.operating.traffic import Reader, Writer
@@ -59,6 +59,8 @@ class Run:
         self._are_elections_clean = True
         self._unproven: set[tuple[Place, int]] = set()  # Replicas that restarted as members of the ISR. Their disk may be an old copy.
         self._with_removed_replica: set[Place] = set()
+        self._snapshot_readers: set[int] = set()
+        self._on_consent: set[Place] = set()  # No follower has caught up since the operator's unclean election.
 
     async def run(self) -> None:
         settings = {"min.insync.replicas": str(self._plan.min_isr)} | (DURABLE if self._plan.durable else {})
@@ -75,7 +77,7 @@ class Run:
                 await asyncio.gather(*map(self._write_and_read, cluster.places()))
         finally:
             cluster.wake_all()
-        cluster.failures += cluster.losses.check(self._read, are_elections_clean=self._are_elections_clean)
+        cluster.failures += cluster.losses.check(self._read, are_elections_clean=self._are_elections_clean, snapshot_readers=self._snapshot_readers)
 
     def now_s(self) -> float:
         return self._cluster.loop.time()
@@ -125,7 +127,7 @@ class Run:
         for machine in operator.woken:
             await cluster.kill(machine)
         is_proven = self._plan.durable and not DOUBTS & operator.kinds.keys() and (operator.dead is None or self._plan.min_isr > 1)
-        if is_proven and not await until(lambda: not self._leaderless(), seconds_max=BY_ITSELF_S_MAX):
+        if is_proven and not await until(lambda: self._on_consent.issuperset(self._leaderless()), seconds_max=BY_ITSELF_S_MAX):
             cluster.failures.append(f"no leader in a durable cluster: {self._what_is_missing()}")
 
     async def _repair(self) -> None:
@@ -133,6 +135,7 @@ class Run:
         cluster = self._cluster
         await self._operator.replace_dead()
         while not await until(cluster.is_whole, seconds_max=CONSENT_EVERY_S):
+            await self._operator.attend()
             if all(map(cluster.is_current, cluster.node_ids)):
                 await self._commands.elect(self._leaderless(), UNCLEAN)
 
@@ -151,6 +154,8 @@ class Run:
         cluster = self._cluster
         if not same_images(self._images.setdefault(image.offset, image), image):
             cluster.failures.append(f"images differ: on machine {machine} at metadata offset {image.offset}")
+        if any(state.elections.known_since for topic in image.topics.values() for state in topic.partitions.values()):
+            self._snapshot_readers.add(node_of(machine))
         if image.offset <= cluster.newest.offset:
             return
         before, known = cluster.places(), cluster.newest.brokers
@@ -168,6 +173,10 @@ class Run:
         if state.leader_epoch != former.leader_epoch and state.leader > 0:
             is_eligible = state.leader in (*former.isr, *former.elr, *former.adding)
             self._are_elections_clean &= is_eligible and not state.recovery_state and (place, state.leader) not in self._unproven
+            if not is_eligible and place in self._cluster.losses.consents:
+                self._on_consent.add(place)
+        if len(state.isr) > 1:
+            self._on_consent.discard(place)
         self._unproven -= {(place, node_id) for node_id in state.isr if node_id not in former.isr}  # It has caught up with a leader.
         has_one_copy = len(state.isr) < min(2, len(state.replicas))
         if set(former.replicas) - set(state.replicas):
