@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from raftlog.config import ignored
 from raftlog.config.loading import PROVIDERS, load, variable_of
@@ -214,7 +215,7 @@ def _image_in(files: OsFiles, directory: str, settings: Settings) -> MetadataIma
                 image, _ = apply_batch(image, map(r.decode, values), offset=batch.header.end_offset, epoch=batch.header.leader_epoch)
     except (ApiError, RaftlogError) as error:
         raise CannotMigrate(f"{directory} can't be read by this release: {error}") from None
-    return image
+    return replace(image, epoch=max(image.epoch, batches[-1].header.leader_epoch)) if batches else image  # The last may be a control batch.
 
 
 # --- obstacles --------------------------------------------------------------------------------------------------------
@@ -239,7 +240,7 @@ def _outdated_vote(settings: Settings, image: MetadataImage) -> Iterator[str]:
     path = f"{os.path.abspath(settings.metadata_directory)}/{METADATA_TOPIC}-0/{STATE_FILE}"
     try:
         state = json.loads(OsFiles().read(path))
-        is_open = state["votedId"] == settings.node_id != state["leaderId"] and len(state["currentVoters"]) > 1
+        is_open = state["votedId"] == settings.node_id != state["leaderId"] and state["currentVoters"] != [{"voterId": settings.node_id}]
         is_outdated = is_open and state["leaderEpoch"] == image.epoch
     except (ValueError, KeyError, TypeError):  # Only Kafka writes other fields.
         return

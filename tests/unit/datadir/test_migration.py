@@ -18,8 +18,11 @@ from raftlog.core.metadata import records as r
 from raftlog.environment import Environment, SystemClock
 from raftlog.local.ports import free_ports
 from raftlog.network.listener import OsNetwork
+from raftlog.quorum.disk.journal import KIND_NO_OP, Journal
 from raftlog.quorum.disk.snapshots import encode_snapshot
+from raftlog.quorum.voter_set import VoterSet
 from raftlog.server.node import Node
+from raftlog.slices import at_once
 from raftlog.storage.files import OsFiles
 
 CLUSTER_ID = "MkU3OEVBNTcwNTJENDM2Qg"
@@ -54,7 +57,8 @@ def content(directory: Path) -> dict[str, str]:
     return {str(path.relative_to(directory)): hashlib.sha256(path.read_bytes()).hexdigest() for path in directory.rglob("*") if path.is_file()}
 
 
-def test_a_vote_of_an_earlier_release_is_an_obstacle(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+@pytest.mark.parametrize("voters", [[1, 2], [2]], ids=["voter", "removed voter"])
+def test_a_vote_of_an_earlier_release_is_an_obstacle(tmp_path: Path, capsys: pytest.CaptureFixture[str], voters: list[int]) -> None:
     directory = tmp_path / "node"
     pairs = prepare(directory)
 
@@ -66,7 +70,14 @@ def test_a_vote_of_an_earlier_release_is_an_obstacle(tmp_path: Path, capsys: pyt
     path = directory / "data" / "__cluster_metadata-0" / "quorum-state"
     state = json.loads(path.read_text())
     assert (state["leaderId"], state["votedId"]) == (1, -1)
-    path.write_text(json.dumps(state | {"leaderId": -1, "votedId": 1, "currentVoters": [{"voterId": 1}, {"voterId": 2}]}))
+    journal = Journal(OsFiles(), str(path.parent), node_id=1, voters=VoterSet.of([1]), wall_ms=lambda: 1000)
+    at_once(journal.open(None))
+    journal.set_term(journal.term + 1, 1)
+    journal.add(KIND_NO_OP, journal.last_index + 1, journal.term)  # A term without records.
+    journal.sync()
+    journal.close()
+    old = {"leaderId": -1, "leaderEpoch": journal.term, "votedId": 1, "currentVoters": [{"voterId": voter} for voter in voters]}
+    path.write_text(json.dumps(state | old))
     assert run(["migrate", "to-kafka", str(directory)]) == 1
     assert "start the cluster once with this release" in "".join(capsys.readouterr())
     asyncio.run(start_and_stop())
