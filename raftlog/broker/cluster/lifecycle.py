@@ -34,6 +34,7 @@ HEARTBEATS_PER_TRY: Final = 3  # A controller that does not answer for so many i
 CUT_OFF_HEARTBEATS: Final = 2  # One late response may be a short network problem.
 RETRY_PAUSE_MS_MIN: Final = 50  # After a refused registration or heartbeat. Doubles up to the maximum.
 RETRY_PAUSE_MS_MAX: Final = 500
+YIELD_MS_MAX: Final = 3_000  # An unregistered broker that was not heard for long waits so long before it registers again.
 UNEXPLAINED_MS_MAX: Final = 5_000  # The controller refuses the epoch for so long, and the metadata here does not show why.
 
 # A cluster's id is fixed at formatting: no further try can succeed.
@@ -334,12 +335,15 @@ class BrokerLifecycle:
     def _lost_registration(self, code: ErrorCode) -> int:
         """Register again only if the id is free: otherwise this process would take the place of its successor. Return the time to wait, in ms."""
         image, now_ms = self._metadata.image, self._environment.clock.monotonic_ms()
-        if self._settings.node_id not in image.brokers and image.offset > self.broker_epoch:
+        self._refused_ms = now_ms if self._refused_ms is None else self._refused_ms
+        # After a hang, the image may be too old to show a successor. If that one was unregistered, too, it must be the first to register again.
+        hang_ms = self._refused_ms - self._answered_ms - CUT_OFF_HEARTBEATS * self._settings.broker_heartbeat_interval_ms
+        has_waited = now_ms - self._refused_ms >= min(hang_ms, YIELD_MS_MAX)
+        if self._settings.node_id not in image.brokers and image.offset > self.broker_epoch and has_waited:
             logger.warning("this broker was unregistered (%s): registering again", code.name)
             self._refused_ms = None
             self._move(State.REGISTERING)
             return 0
-        self._refused_ms = now_ms if self._refused_ms is None else self._refused_ms
         if now_ms - self._refused_ms >= UNEXPLAINED_MS_MAX:
             self._replaced(f"the controller no longer accepts epoch {self.broker_epoch} of broker {self._settings.node_id} ({code.name})")
         return RETRY_PAUSE_MS_MIN

@@ -248,6 +248,20 @@ def test_registration_times_out() -> None:
     run(main())
 
 
+def test_an_unregistered_broker_that_was_not_heard_for_long_lets_a_successor_register_first() -> None:
+    async def main() -> None:
+        async with serving_broker() as (controller, broker):
+            controller.codes = [ErrorCode.not_controller] * 20 + [ErrorCode.stale_broker_epoch] * 1000
+            while controller.codes[0] is ErrorCode.not_controller:  # noqa: ASYNC110
+                await asyncio.sleep(0.01)
+            await asyncio.sleep(3)
+            assert broker.state is State.RUNNING and controller.keys().count(ApiKey.BROKER_REGISTRATION) == 1
+            await asyncio.sleep(1)
+            assert broker.state is State.REGISTERING and not controller.fatal
+
+    run(main())
+
+
 def test_a_broker_registers_again_if_the_controller_does_not_know_it() -> None:
     async def main() -> None:
         async with serving_broker() as (controller, broker):
