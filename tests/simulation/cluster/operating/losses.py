@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextlib
 import uuid
 from collections import Counter, defaultdict
-from collections.abc import Callable, Container, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Final, NamedTuple
 
 from tests.simulation.cluster.operating.segments import Content, Stored
@@ -45,6 +45,7 @@ class Losses:
         self._harmed: set[bytes] = set()  # A fault took one of the copies that an acknowledgement may have counted.
         self.consents: set[Place] = set()  # The operator has asked for an unclean election while replicas may have been away.
         self.deceived: set[Place] = set()  # A copy of a running node's disk has stood in for it. No node can tell that from a crash.
+        self.snapshot_epochs = Counter[str]()  # By partition: the last leader epoch in a loaded metadata snapshot, which has no elections.
         self.deleted_topics: set[uuid.UUID] = set()
         self.deleted_below: defaultdict[Place, int] = defaultdict(int)
 
@@ -80,11 +81,8 @@ class Losses:
             aside.update(*content.aside.values())
         return in_logs, aside
 
-    def check(self, read: Mapping[Place, list[Stored]], *, are_elections_clean: bool, snapshot_readers: Container[int] = ()) -> list[str]:
-        """Return the problems. `read` is what a consumer got from each partition.
-
-        `snapshot_readers` are the nodes that began with a metadata snapshot. They can't know that the elections before it were clean.
-        """
+    def check(self, read: Mapping[Place, list[Stored]], *, are_elections_clean: bool) -> list[str]:
+        """Return the problems. `read` is what a consumer got from each partition."""
         aside = [(node_id, path, values, content) for node_id, content in self._disks() for path, values in content.aside.items()]
         kept = set().union(*(values for _, _, values, _ in aside))
         readable = {(place, record) for place, records in read.items() for record in records}
@@ -104,6 +102,7 @@ class Losses:
                 wrong[UNREADABLE, place].append(offset)
         problems = [f"{kind}: {len(offsets)} of {place}, at offsets {min(offsets)} to {max(offsets)}" for (kind, place), offsets in wrong.items()]
         for node_id, path, values, content in aside if are_elections_clean else ():
-            if not (node_id in snapshot_readers and path in content.after_snapshot):
+            name, epoch = content.blamed_on_snapshot.get(path, ("", 0))
+            if epoch >= self.snapshot_epochs[name]:
                 problems.append(f"{NEEDLESSLY_ASIDE}: {len(values)} records in {path} of node {node_id}")
         return problems

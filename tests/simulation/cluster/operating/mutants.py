@@ -16,6 +16,8 @@ from raftlog.broker.replication.hosted import HostedPartitions
 from raftlog.broker.replication.missing_logs import MissingLogs
 from raftlog.core.controller import topics
 from raftlog.core.controller.recovery import Candidates
+from raftlog.core.metadata import replay
+from raftlog.core.metadata.history import Elections
 from raftlog.ids import NO_BROKER_EPOCH, NO_NODE
 from raftlog.storage import inventory
 from raftlog.storage.directory import LogDirectory
@@ -114,3 +116,8 @@ def elected_without_consent() -> Any:
 @mutant("a follower sets aside what it truncates after a clean election", scene=partial(only, "isolate leader", min_isr=2))
 def set_aside_after_clean_elections() -> Any:
     return mock.patch.object(set_aside, "reason_at_truncation", lambda *_, **__: "planted")
+
+
+@mutant("a node forgets each election, as if it had loaded a snapshot", scene=partial(only, "isolate leader", min_isr=2))
+def elections_forgotten() -> Any:
+    return mock.patch.object(replay, "elections_after", lambda _before, after: Elections(known_since=after.leader_epoch))

@@ -5,18 +5,23 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import contextvars
-from collections.abc import AsyncIterator
-from typing import Final
+from collections import Counter
+from collections.abc import AsyncIterator, Generator
+from typing import Any, Final
+from unittest import mock
 
+from raftlog.broker.cluster import metadata_fetcher
 from raftlog.chaos.checking.histories import Verdict
+from raftlog.controller import controller
 from raftlog.core.metadata.image import MetadataImage, Partition
+from raftlog.core.metadata.replay import apply_in_slices
 from raftlog.testing.simulation import virtual_time
 from tests.simulation.cluster import hangs, logged
 from tests.simulation.cluster.checkers import same_images
 from tests.simulation.cluster.operating.commands import ORDERS, PAIRS, UNCLEAN, Commands
 from tests.simulation.cluster.operating.events import Operator, until
 from tests.simulation.cluster.operating.losses import Place
-from tests.simulation.cluster.operating.machines import Machines, node_of
+from tests.simulation.cluster.operating.machines import Machines
 from tests.simulation.cluster.operating.plans import OperatorPlan, plan
 from tests.simulation.cluster.operating.segments import Stored
 from tests.simulation.cluster.operating.traffic import Reader, Writer
@@ -45,7 +50,11 @@ def simulate(seed: int, *, faults_until_s: float = FAULTS_UNTIL_S) -> Outcome:
 
 def run_plan(plan: OperatorPlan) -> Outcome:
     run = Run(plan)
-    with hangs.watching(run.now_s, run.report):
+    with (
+        hangs.watching(run.now_s, run.report),
+        mock.patch.object(controller, "apply_in_slices", run.replay),
+        mock.patch.object(metadata_fetcher, "apply_in_slices", run.replay),
+    ):
         virtual_time.run(run.run())
     return run.outcome()
 
@@ -59,8 +68,7 @@ class Run:
         self._are_elections_clean = True
         self._unproven: set[tuple[Place, int]] = set()  # Replicas that restarted as members of the ISR. Their disk may be an old copy.
         self._with_removed_replica: set[Place] = set()
-        self._snapshot_readers: set[int] = set()
-        self._on_consent: set[Place] = set()  # No follower has caught up since the operator's unclean election.
+        self._on_consent: dict[Place, int] = {}  # The winners of the operator's unclean elections, until a follower has caught up.
 
     async def run(self) -> None:
         settings = {"min.insync.replicas": str(self._plan.min_isr)} | (DURABLE if self._plan.durable else {})
@@ -77,7 +85,14 @@ class Run:
                 await asyncio.gather(*map(self._write_and_read, cluster.places()))
         finally:
             cluster.wake_all()
-        cluster.failures += cluster.losses.check(self._read, are_elections_clean=self._are_elections_clean, snapshot_readers=self._snapshot_readers)
+        cluster.failures += cluster.losses.check(self._read, are_elections_clean=self._are_elections_clean)
+
+    def replay(self, before: MetadataImage, *arguments: Any, **options: Any) -> Generator[None, None, tuple[MetadataImage, Any]]:
+        """Replay metadata for a node. Partitions that are added to an empty image come from a snapshot."""
+        image, delta = yield from apply_in_slices(before, *arguments, **options)
+        if not before.offset:
+            self._cluster.losses.snapshot_epochs |= Counter({str(place): one.leader_epoch for place, one in self._cluster.places(image).items()})
+        return image, delta
 
     def now_s(self) -> float:
         return self._cluster.loop.time()
@@ -127,8 +142,11 @@ class Run:
         for machine in operator.woken:
             await cluster.kill(machine)
         is_proven = self._plan.durable and not DOUBTS & operator.kinds.keys() and (operator.dead is None or self._plan.min_isr > 1)
-        if is_proven and not await until(lambda: self._on_consent.issuperset(self._leaderless()), seconds_max=BY_ITSELF_S_MAX):
+        if is_proven and not await until(lambda: all(map(self._has_lost_only_copy, self._leaderless())), seconds_max=BY_ITSELF_S_MAX):
             cluster.failures.append(f"no leader in a durable cluster: {self._what_is_missing()}")
+
+    def _has_lost_only_copy(self, place: Place) -> bool:
+        return place in self._on_consent and self._cluster.machine_of(self._on_consent[place]) == self._operator.dead
 
     async def _repair(self) -> None:
         """Replace the dead machine. Once all replicas are back, agree to unclean elections: they can lose nothing that still exists."""
@@ -154,8 +172,6 @@ class Run:
         cluster = self._cluster
         if not same_images(self._images.setdefault(image.offset, image), image):
             cluster.failures.append(f"images differ: on machine {machine} at metadata offset {image.offset}")
-        if any(state.elections.known_since for topic in image.topics.values() for state in topic.partitions.values()):
-            self._snapshot_readers.add(node_of(machine))
         if image.offset <= cluster.newest.offset:
             return
         before, known = cluster.places(), cluster.newest.brokers
@@ -174,9 +190,9 @@ class Run:
             is_eligible = state.leader in (*former.isr, *former.elr, *former.adding)
             self._are_elections_clean &= is_eligible and not state.recovery_state and (place, state.leader) not in self._unproven
             if not is_eligible and place in self._cluster.losses.consents:
-                self._on_consent.add(place)
+                self._on_consent[place] = state.leader
         if len(state.isr) > 1:
-            self._on_consent.discard(place)
+            self._on_consent.pop(place, None)
         self._unproven -= {(place, node_id) for node_id in state.isr if node_id not in former.isr}  # It has caught up with a leader.
         has_one_copy = len(state.isr) < min(2, len(state.replicas))
         if set(former.replicas) - set(state.replicas):

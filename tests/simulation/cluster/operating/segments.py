@@ -26,12 +26,12 @@ class Content(NamedTuple):
 
     logs: dict[tuple[str, int], set[bytes]]  # By topic and partition.
     aside: dict[str, set[bytes]]  # What replicas have truncated, by file.
-    after_snapshot: set[str]  # The files of `aside` that were kept because a metadata snapshot has no elections.
+    blamed_on_snapshot: dict[str, tuple[str, int]]  # Files of `aside` with that reason: their partition, and their first leader epoch.
 
 
 def content_of(files: Mapping[str, bytes]) -> Content:
     """Return what a disk holds. A log ends at its first damaged or missing batch. Internal topics are left out."""
-    content = Content({}, {}, set())
+    content = Content({}, {}, {})
     ends: dict[tuple[str, int], int] = {}
     for path in sorted(path for path in files if not path.startswith("__")):
         if found := LOG.fullmatch(path):
@@ -44,8 +44,8 @@ def content_of(files: Mapping[str, bytes]) -> Content:
                     ends[name] += 1
         elif ASIDE.fullmatch(path):
             content.aside[path] = {record.value for record in records_in(files[path])}
-            if b"a metadata snapshot hides" in files.get(f"{path.partition('/')[0]}/aside.json", b""):
-                content.after_snapshot.add(path)
+            if content.aside[path] and b"a metadata snapshot hides" in files.get(f"{path.partition('/')[0]}/aside.json", b""):
+                content.blamed_on_snapshot[path] = (path.removeprefix("aside+").partition(".")[0], HEADER.unpack_from(files[path])[2])
     return content
 
 
