@@ -45,6 +45,7 @@ class Losses:
         self._harmed: set[bytes] = set()  # A fault took one of the copies that an acknowledgement may have counted.
         self.consents: set[Place] = set()  # The operator has asked for an unclean election while replicas may have been away.
         self.deceived: set[Place] = set()  # A copy of a running node's disk has stood in for it. No node can tell that from a crash.
+        self.snapshot_epochs = Counter[str]()  # By partition: the last leader epoch in a loaded metadata snapshot, which has no elections.
         self.deleted_topics: set[uuid.UUID] = set()
         self.deleted_below: defaultdict[Place, int] = defaultdict(int)
 
@@ -82,8 +83,8 @@ class Losses:
 
     def check(self, read: Mapping[Place, list[Stored]], *, are_elections_clean: bool) -> list[str]:
         """Return the problems. `read` is what a consumer got from each partition."""
-        aside = {f"{path} of node {node_id}": values for node_id, content in self._disks() for path, values in content.aside.items()}
-        kept = set().union(*aside.values())
+        aside = [(node_id, path, values, content) for node_id, content in self._disks() for path, values in content.aside.items()]
+        kept = set().union(*(values for _, _, values, _ in aside))
         readable = {(place, record) for place, records in read.items() for record in records}
         wrong: defaultdict[tuple[str, Place], list[int]] = defaultdict(list)
         for place, records in read.items():
@@ -100,6 +101,8 @@ class Losses:
             elif place not in self.consents | self.deceived and value not in self._gone_from_logs:
                 wrong[UNREADABLE, place].append(offset)
         problems = [f"{kind}: {len(offsets)} of {place}, at offsets {min(offsets)} to {max(offsets)}" for (kind, place), offsets in wrong.items()]
-        if are_elections_clean:
-            problems += [f"{NEEDLESSLY_ASIDE}: {len(values)} records in {path}" for path, values in aside.items()]
+        for node_id, path, values, content in aside if are_elections_clean else ():
+            name, epoch = content.blamed_on_snapshot.get(path, ("", 0))
+            if epoch >= self.snapshot_epochs[name]:
+                problems.append(f"{NEEDLESSLY_ASIDE}: {len(values)} records in {path} of node {node_id}")
         return problems
