@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 from replica_harness import T0, TOPIC_ID, Broker, Controller, batch, brokers, values_of
 
-from raftlog.broker.replication import leader_copies, set_aside
+from raftlog.broker.replication import cancelled_copies, set_aside
 from raftlog.core.metadata import records as r
 from raftlog.core.metadata.image import MetadataImage, difference
 from raftlog.core.metadata.replay import apply_batch
@@ -190,7 +190,7 @@ def test_a_cancelled_move_deletes_its_copy_only_if_the_single_replica_has_the_re
 
 def test_a_stop_right_after_a_cancelled_move_leaves_nothing_set_aside(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(set_aside, "CLOSE_WAIT_S", WAIT_S)  # On a busy machine, the leader's answer may take longer than a stop waits.
-    monkeypatch.setattr(leader_copies, "TIMEOUT_MS", round(1000 * WAIT_S))
+    monkeypatch.setattr(cancelled_copies, "TIMEOUT_MS", round(1000 * WAIT_S))
 
     async def story(controller: Controller, _one: Broker, two: Broker) -> None:
         controller.change(0, leader=1, isr=(1,), replicas=(2, 1), adding_replicas=(2,), removing_replicas=(1,))
