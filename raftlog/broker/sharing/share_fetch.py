@@ -15,6 +15,7 @@ from raftlog.core.sharing.records_in_flight import Acquired
 from raftlog.errors import ApiError, OffsetOutOfRange, error_for
 from raftlog.ids import Offset
 
+LOADING_PAUSE_S: Final = 0.1
 READS_WITHOUT_RECORDS_MAX: Final = 100  # In one go. Long aborted transactions have nothing for members.
 
 
@@ -46,7 +47,8 @@ async def serve(fetch: ShareFetch, partitions: Sequence[SharePartitionLeader], r
     while True:
         is_last = loop.time() >= deadline_s
         if not is_last and fetch.size_bytes_min > 1 and (missing_bytes := await _missing_bytes(fetch, partitions, replicas)) > 0:
-            await _wait_for_bytes(partitions, missing_bytes, deadline_s)
+            is_loading = any(partition.records is None for partition in partitions)  # What it has already is not counted yet.
+            await _wait_for_bytes(partitions, missing_bytes, min(deadline_s, loop.time() + LOADING_PAUSE_S) if is_loading else deadline_s)
             continue
         try:
             results = await _take(fetch, partitions, replicas)

@@ -174,6 +174,15 @@ def test_a_fetch_waits_for_its_minimum_size(tmp_path: pathlib.Path) -> None:
     with_world(tmp_path, test)
 
 
+def test_a_first_fetch_counts_the_bytes_that_are_there_already(tmp_path: pathlib.Path) -> None:
+    async def test(world: World) -> None:
+        world.produce("a")
+        world.produce("b")
+        assert await world.member("m").fetch(min_bytes=2 * len(batch("a")), wait_ms=600_000) == ["a", "b"]
+
+    with_world(tmp_path, test)
+
+
 def test_deleted_records_and_topics(tmp_path: pathlib.Path) -> None:
     async def test(world: World) -> None:
         for value in "abc":
