@@ -30,7 +30,7 @@ OPTIONS: Final[Mapping[str, tuple[tuple[str, ...], Mapping[str, Any]]]] = {
     "as_json": (("--json",), {"is_flag": True, "help": "Print JSON. Records and the results of `describe` are one per line."}),
     "timeout_s": (
         ("--timeout",),
-        {"metavar": SECONDS, "type": float, "help": f"Give up after this time without an answer. Default: {TIMEOUT_S_DEFAULT:g}."},
+        {"metavar": SECONDS, "type": float, "help": f"Give up after this time without an answer. Default, also for 0: {TIMEOUT_S_DEFAULT:g}."},
     ),
     "config": (
         ("--client-config", "--config"),
