@@ -17,7 +17,7 @@ pytestmark = pytest.mark.usefixtures("quiet")
 
 ROOT = Path(__file__).resolve().parents[2]
 RUNS = 4  # Per test.
-TESTS = 14
+TESTS = 23
 SHORT_S = 15.0
 HASH_OF_SEED = f"""
 import logging; logging.disable(logging.CRITICAL)
@@ -49,7 +49,9 @@ def test_rare_orders_of_events_raise_no_false_alarm(seed: int) -> None:
 
 @pytest.mark.soak
 @pytest.mark.parametrize(
-    "seed", [7209, 7502, 7909, 8001, 8018], ids=["late advice", "consent", "twin without a quorum", "snapshot", "unregistered successor"]
+    "seed",
+    [7209, 7502, 7909, 8001, 8018, 9492],
+    ids=["late advice", "consent", "twin without a quorum", "snapshot", "unregistered successor", "failed creation"],
 )
 def test_rarer_orders_of_events_raise_no_alarm(seed: int) -> None:
     assert not simulate(seed).problems

@@ -124,10 +124,11 @@ class Operator(Nemesis):
                     self._follow_advice(machine, cluster.last_words.get(machine, ""))
                 cluster.start(machine)
                 has_accepted = False
-            elif machine in cluster.may_end and cluster.lacks_logs(machine) and not has_accepted:
+            elif machine in cluster.may_end | cluster.failed_to_create and cluster.lacks_logs(machine) and not has_accepted:
                 has_accepted = self._try(cluster.accept_disk, machine, MOUNTS[0])
             await asyncio.sleep(RETRY_S)
         self._held.discard(machine)
+        cluster.failed_to_create.discard(machine)
         cluster.may_end.discard(machine)
 
     def _follow_advice(self, machine: int, refusal: str) -> None:

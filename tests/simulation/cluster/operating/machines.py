@@ -56,6 +56,7 @@ class Machines(FragileCluster):
         self.given_up: set[int] = set()  # Machines whose disks count as destroyed. A process may still run there.
         self.may_end: set[int] = set()  # Machines whose node has a reason to refuse its start, or to stop.
         self.with_stale_metadata: set[int] = set()  # Their node learns that only when it reaches another voter, which may be much later.
+        self.failed_to_create: set[int] = set()  # Their disk failed when it got a new log. After a restart, that log counts as gone.
         self.twins: list[int] = []  # Machines that were started with the id of a node that runs.
         self.last_words: dict[int, str] = {}  # Why the latest process of a machine has ended by itself.
         self._new: set[int] = set()  # Machines that have not opened their disks yet.

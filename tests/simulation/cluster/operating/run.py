@@ -15,6 +15,7 @@ from raftlog.chaos.checking.histories import Verdict
 from raftlog.controller import controller
 from raftlog.core.metadata.image import MetadataImage, Partition
 from raftlog.core.metadata.replay import apply_in_slices
+from raftlog.ids import DIRECTORY_LOST, DIRECTORY_UNASSIGNED
 from raftlog.testing.simulation import virtual_time
 from tests.simulation.cluster import hangs, logged
 from tests.simulation.cluster.checkers import same_images
@@ -183,6 +184,10 @@ class Run:
                 cluster.note(f"{place}: {_state(state)}")
             if former is not None:
                 self._follow_elections(place, former, state, restarted)
+            for node_id in state.replicas:
+                is_new = former is None or node_id not in former.replicas or former.directory_of(node_id) == DIRECTORY_UNASSIGNED
+                if is_new and state.directory_of(node_id) == DIRECTORY_LOST and cluster.machine_of(node_id) in cluster.disk_faults:
+                    cluster.failed_to_create.add(cluster.machine_of(node_id))
 
     def _follow_elections(self, place: Place, former: Partition, state: Partition, restarted: set[int]) -> None:
         self._unproven |= {(place, node_id) for node_id in former.isr if node_id in restarted and node_id in (*state.isr, *state.elr)}
