@@ -9,9 +9,11 @@ record_file.py  `RecordFile`, which gives such a file to `Admin`
 copies.py       gives a copy the partitions of its original              delivery_problems.py    why records were not delivered
 
 Reading
-reader.py       reads with librdkafka, alone or in a group               share_reader.py    reads in a share group
+reader.py       reads, alone or in a group                               share_reader.py    reads in a share group
 ranges.py       the offsets between which to read                        windows.py      steps through a partition
-fetching.py     reads one batch at a time, without librdkafka            filters.py      selects records
+fetcher.py      fetches from the leaders, over links.py                  membership.py   joins a group and commits, with librdkafka
+unpacking.py    turns one batch at a time into records                   filters.py      selects records
+fetching.py     reads a few records for the console
 
 Text
 text.py         records from and to lines, JSON and CSV                  csv_output.py   records as rows

@@ -343,7 +343,7 @@ def _read(
     session: Session, topics: Sequence[str], wanted: Range, selection: Selection, isolation: str, decode: Decode, *, group: str | None, is_tail: bool
 ) -> Generator[Record, None, None]:
     with _as_client_errors():
-        reader = Reader(session, topics, events=Events(), group=group, isolation=isolation, decode=decode, is_careful=wanted.is_careful)
+        reader = Reader(session, topics, events=Events(), group=group, isolation=isolation, decode=decode)
     with closing(reader):
         if group is not None:
             yield from _read_as_member(reader, group, selection)

@@ -1,14 +1,9 @@
-"""Reads records with our own Fetch, and unpacks one batch at a time.
-
-librdkafka unpacks a whole answer at once, and 100 kB of zstd may be gigabytes.
-"""
+"""Reads a few records between known offsets, for the console. It unpacks one batch at a time."""
 
 from __future__ import annotations
 
 import time
 from collections.abc import Generator, Iterator, Mapping, Sequence
-from contextlib import suppress
-from itertools import islice
 from typing import Final
 
 from raftlog.admin.queries.partitions import grouped
@@ -20,19 +15,15 @@ from raftlog.client.wire import check, error_of
 from raftlog.codes import ApiKey, Code
 from raftlog.errors import MessageTooLarge, RaftlogError
 from raftlog.ids import TopicPartition
-from raftlog.protocol.batches import HEADER_BYTES, iterate_batches, iterate_records, verify
-from raftlog.protocol.compression import decompress_bounded
 from raftlog.text.shell import shell_command
 
 from .text import Consumed
+from .unpacking import Batches
 
 PARTITION_BYTES_MAX: Final = 1024 * 1024
 ANSWER_BYTES_MAX: Final = 8 * 1024 * 1024
 UNPACKED_BYTES_MAX: Final = 48 * 1024 * 1024  # Per compressed batch.
 SILENCE_S_MAX: Final = 5.0
-SAMPLE_PARTITIONS_MAX: Final = 16
-SAMPLE_BYTES: Final = 128 * 1024  # Per partition.
-GROWTH_USUAL_MAX: Final = 100  # Unpacked bytes for each compressed one.
 
 
 def fetch(
@@ -101,38 +92,18 @@ def _raise_unless_ended(key: TopicPartition, problem: ClientError) -> None:
 
 def _records_in(data: bytes, key: TopicPartition, start: int, end: int) -> Generator[Consumed, None, int]:
     """Yield the records between two offsets, and return the offset from which to continue. Raises ClientError."""
-    topic, partition = key
+    batches = Batches(key, data, start, size_bytes_max=UNPACKED_BYTES_MAX)
     try:
-        for header, batch in iterate_batches(data):
-            if header.base_offset >= end:
-                return end
-            verify(batch)
-            if not header.is_control and header.end_offset > start:
-                for offset, time_ms, record_key, value, headers in iterate_records(batch, size_bytes_max=UNPACKED_BYTES_MAX):
-                    if offset >= end:
-                        break
-                    if offset >= start:
-                        yield Consumed(topic, partition, offset, None if time_ms == -1 else time_ms, record_key, value, list(headers))
-            start = max(start, header.end_offset)
+        yield from batches.until(end)
     except MessageTooLarge:
-        command = shell_command("raftlog", "consume", "--partition", str(partition), "--offset", str(start), "--count", "1", names=[topic])
+        start = batches.offset
+        command = shell_command("raftlog", "consume", "--partition", str(key.partition), "--offset", str(start), "--count", "1", names=[key.topic])
         reason = f"the batch at offset {start} has more than {UNPACKED_BYTES_MAX >> 20} MiB when it is unpacked, which is too much for the console"
         raise ClientError(f"{key}: {reason}; read it with: {command}") from None
     except RaftlogError as error:
-        raise ClientError(f"{key}: the batch at offset {start} can't be read: {error}") from None
-    return start
+        raise unreadable(key, batches.offset, error) from None
+    return batches.offset
 
 
-def grows_much(brokers: Brokers, starts: Mapping[TopicPartition, int]) -> bool:
-    """True if the first records from these offsets are far larger when they are unpacked. False if that is not known."""
-    sample = dict(islice(starts.items(), SAMPLE_PARTITIONS_MAX))
-    with suppress(ClientError, RaftlogError):
-        answers = fetch(brokers, sample, size_bytes=SAMPLE_BYTES, retry_s=0).values()
-        for header, batch in (each for data in answers if isinstance(data, bytes) for each in iterate_batches(data)):
-            if header.compression:
-                usual_bytes = min(GROWTH_USUAL_MAX * len(batch), UNPACKED_BYTES_MAX)
-                try:
-                    decompress_bounded(batch[HEADER_BYTES:], header.compression, size_bytes_max=usual_bytes)
-                except MessageTooLarge:
-                    return True
-    return False
+def unreadable(key: TopicPartition, offset: int, error: RaftlogError) -> ClientError:
+    return ClientError(f"{key}: the batch at offset {offset} can't be read: {error}")

@@ -19,7 +19,6 @@ class Range(NamedTuple):
     ends: Mapping[TopicPartition, int]
     bounds: Bounds  # Where to look for the `last` records.
     last: int
-    is_careful: bool  # The records are far larger when they are unpacked, so the reader takes one batch at a time.
 
 
 def find_range(
@@ -37,8 +36,6 @@ def find_range(
     A number of `last` records overrides `start`. With `ends_now` or `until_ms`, records that arrive from now on are not in the range.
     With `is_committed`, a partition ends before its first open transaction.
     """
-    from .fetching import grows_much  # It imports the whole protocol, which --help does not need.
-
     starts = {} if start is None or last else require(choose_offsets(brokers, partitions, start, committed={}))
     has_ends = ends_now or until_ms is not None
     bounds = bounds_of(brokers, partitions, is_committed=is_committed) if last or has_ends else {}
@@ -46,5 +43,4 @@ def find_range(
         at_time = require(choose_offsets(brokers, partitions, OffsetChoice(time_ms=until_ms), committed={}))
         bounds = {key: (first, min(end, at_time[key])) for key, (first, end) in bounds.items()}
     ends = {key: end for key, (_, end) in bounds.items()} if has_ends else {}
-    firsts = starts or {key: max(first, end - last) for key, (first, end) in bounds.items()}
-    return Range(starts, ends, bounds, last, bool(firsts) and grows_much(brokers, firsts))
+    return Range(starts, ends, bounds, last)

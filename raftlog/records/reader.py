@@ -1,28 +1,32 @@
-"""Reads the records of topics with librdkafka, for `Admin.consume` and `raftlog consume`."""
+"""Reads the records of topics, for `Admin.consume` and `raftlog consume`."""
 
 from __future__ import annotations
 
 import time
 from collections import Counter, defaultdict
-from collections.abc import Callable, Generator, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from heapq import heappush, heappushpop
+from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, Unreachable
+from raftlog.client.lookups import EARLIEST, LATEST
 from raftlog.client.session import Session
-from raftlog.client.wire import ALLOW
-from raftlog.ids import TopicPartition
+from raftlog.ids import NO_LEADER_EPOCH, TopicPartition
 
-from .delivery_problems import error_of_kind, why_silent
+from .delivery_problems import why_silent
+from .membership import Membership
 from .ranges import Bounds, Range
 from .text import Consumed
 from .windows import STEP_GROWTH, Unread
 
 if TYPE_CHECKING:
-    from confluent_kafka import Consumer, KafkaError, Message
-    from confluent_kafka import TopicPartition as Position
+    from confluent_kafka import Message
+
+    from .fetcher import Fetched
+    from .unpacking import Batches
 
 Place: TypeAlias = tuple[str, int]  # Equal to a TopicPartition, and faster to create for each record.
 
@@ -33,10 +37,6 @@ JOIN_S_MAX: Final = 330.0  # A rebalance waits for members that have crashed, up
 READ_UNCOMMITTED: Final = "read-uncommitted"
 READ_COMMITTED: Final = "read-committed"
 ISOLATIONS: Final = (READ_UNCOMMITTED, READ_COMMITTED)
-QUEUE_PAUSE_MS: Final = 10  # librdkafka's default of a second is longer than reading its full queue of 100,000 records.
-# librdkafka unpacks all batches of an answer at once. A broker sends the first batch even if it is larger than this.
-CAREFUL: Final = {"max.partition.fetch.bytes": 1024, "queued.max.messages.kbytes": 16_384}
-UNUSED_GROUP: Final = "raftlog-cli"  # librdkafka needs a group id even if no group is joined.
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -79,7 +79,7 @@ class Events:
 
 
 class Reader:
-    """Reads topics with a librdkafka consumer, alone or as a member of a group. Call `close` at the end."""
+    """Reads topics, alone or as a member of a group. Call `close` at the end."""
 
     def __init__(
         self,
@@ -91,22 +91,28 @@ class Reader:
         earliest: bool = True,
         isolation: str = READ_UNCOMMITTED,
         decode: Callable[[Consumed], Consumed] | None = None,
-        is_careful: bool = False,
     ) -> None:
-        """`decode` converts each record before it is selected. If the reader `is_careful`, it fetches one batch at a time."""
+        """`decode` converts each record before it is selected. Raises Unreachable."""
+        from .fetcher import Fetcher  # It imports the whole protocol, which --help does not need.
+
         self.read = self.selected = 0  # Numbers of records.
         self._decode = decode
-        self._session, self._topics, self._group, self._events = session, topics, group, events
-        settings = consumer_settings(group, earliest=earliest, isolation=isolation) | (CAREFUL if is_careful else {})
-        self._consumer = session.consumer(**settings, error_cb=self._report_outage)
-        self._poll_max = 1 if is_careful else MESSAGES_PER_POLL_MAX
+        self._session, self._topics, self._events = session, topics, events
+        self._reset = EARLIEST if earliest else LATEST  # Where a group starts without a valid offset.
+        self._fetcher = Fetcher(session, is_committed=isolation == READ_COMMITTED, on_outage=events.outage)
+        self._member = None if group is None else Membership(session, group, isolation=isolation, on_change=self._rebalanced)
+        self._current: tuple[Batches, Iterator[Consumed]] | None = None  # What is being read, and the rest of its records.
         self._assigned: set[Place] | None = None
         self._ended: set[Place] = set()  # Partitions that have been read to their end.
-        self._ends: Mapping[Place, int] = {}  # The offset at which to stop in each partition.
+        self._ends: Mapping[TopicPartition, int] = {}  # The offset at which to stop in each partition.
 
     def close(self) -> None:
         """Leave the group, and commit the offsets."""
-        self._consumer.close()
+        try:
+            if self._member is not None:
+                self._member.close()
+        finally:
+            self._fetcher.close()
 
     @property
     def has_partitions(self) -> bool:
@@ -123,29 +129,25 @@ class Reader:
 
     def assign(self, starts: Mapping[TopicPartition, int], ends: Mapping[TopicPartition, int]) -> None:
         """Read these partitions from these offsets, up to `ends` in those that have one."""
-        from confluent_kafka import TopicPartition as Position
-
-        positions = [Position(*key, start) for key, start in starts.items()]
-        self._ends = dict(ends.items())
-        self._consumer.assign(positions)
-        self._set_assigned(positions)
-        self._ended = {key for key, end in ends.items() if starts[key] >= end}
+        self._ends = ends
+        self._fetch({key: (start, NO_LEADER_EPOCH) for key, start in starts.items()})
+        for key, end in ends.items():
+            if starts[key] >= end:
+                self._end(key)
 
     def subscribe(self) -> None:
         """Join the group."""
+        assert self._member is not None
+        self._member.join(self._topics)
 
-        def revoked(_consumer: Consumer, _partitions: list[Position]) -> None:
+    def _rebalanced(self, committed: Mapping[TopicPartition, tuple[int, int]] | None) -> None:
+        self._fetch({key: found if found[0] >= 0 else (self._reset, NO_LEADER_EPOCH) for key, found in (committed or {}).items()})
+        if committed is None:
             self._assigned = None
-            self._ended.clear()
 
-        def assigned(_consumer: Consumer, partitions: list[Position]) -> None:
-            self._set_assigned(partitions)
-
-        self._consumer.subscribe(list(self._topics), on_assign=assigned, on_revoke=revoked, on_lost=revoked)
-
-    def _set_assigned(self, partitions: list[Position]) -> None:
-        self._assigned = {(partition.topic, partition.partition) for partition in partitions}
-        self._ended &= self._assigned
+    def _fetch(self, starts: Mapping[TopicPartition, tuple[int, int]]) -> None:
+        self._fetcher.assign(starts)
+        self._assigned, self._ended, self._current = set(starts), set(), None
 
     def _starts_of_newest(self, bounds: Bounds, count: int) -> dict[TopicPartition, int]:
         """Return the offset in each partition from which it has `count` records, or its start."""
@@ -198,10 +200,13 @@ class Reader:
             if self.is_at_end and not selection.follow:
                 return
             self._events.polling()
-            left = MESSAGES_PER_POLL_MAX if selection.count is None else selection.count - self.selected
-            batch = self._consumer.consume(min(self._poll_max, selection.batch_max, left), POLL_S)
-            yield from self._take(batch, selection)
-            if batch or selection.follow or self.has_partitions != had_partitions:
+            if self._member is not None:
+                self._member.poll(0 if self._assigned else POLL_S)
+            has_advanced = self._current is not None or (bool(self._assigned) and self._note(self._fetcher.next(POLL_S)))
+            if self._current is not None:
+                left = MESSAGES_PER_POLL_MAX if selection.count is None else selection.count - self.selected
+                yield from self._take(*self._current, min(selection.batch_max, left), selection)
+            if has_advanced or selection.follow or self.has_partitions != had_partitions:
                 answered_s, had_partitions = time.monotonic(), self.has_partitions
             silence_s_max = SILENCE_S_MAX if had_partitions else JOIN_S_MAX
             if time.monotonic() - answered_s > silence_s_max:
@@ -210,75 +215,71 @@ class Reader:
                     reason = next(filter(None, reasons), f"no answer from the cluster at {self._session.bootstrap_servers}")
                 raise Unreachable(f"{reason}; no record arrived for {silence_s_max:.0f} s")
 
-    def _take(self, batch: list[Message], selection: Selection) -> Generator[Consumed]:
-        """Yield the wanted records of a batch.
+    def _note(self, fetched: Fetched | None) -> bool:
+        """Return True if what was fetched has brought the reader forward."""
+        from .fetcher import End, Lost
 
-        In a group, the offsets of all records that were read are stored for the next commit, wanted or not.
-        """
-        read: list[Message] = []
+        if fetched is None:
+            return False
+        key = fetched.key
+        if isinstance(fetched, End):
+            if key in self._ended or fetched.offset < self._ends.get(key, 0):  # A new leader may report an earlier end for a moment.
+                return False
+            self._ended.add(key)
+            return True
+        self._ended.discard(key)
+        if not isinstance(fetched, Lost):
+            self._current = fetched, self._records_in(fetched)
+        elif self._member is not None:
+            self._fetcher.seek(key, self._reset if fetched.end is None else fetched.end)
+        else:
+            self._events.gap(f"{key}: the next record was deleted before it could be read")
+            self._fetcher.seek(key, EARLIEST)
+        return True
+
+    def _records_in(self, batches: Batches) -> Iterator[Consumed]:
+        from raftlog.errors import MessageTooLarge, RaftlogError
+
+        from .fetcher import BATCH_BYTES_MAX
+        from .fetching import unreadable
+
+        key = batches.key
         try:
-            for message in batch:
-                if message.error() is not None:
-                    self._handle_error(message)
-                    continue
-                record = consumed(message)
-                place = record[:2]
-                end = self._ends.get(place)
-                if end is None or record.offset + 1 < end:
-                    self._ended.discard(place)
-                else:
-                    self._end(place)
-                    if record.offset >= end:
-                        continue
-                if self._decode is not None:
-                    record = self._decode(record)
+            yield from batches.until(self._ends.get(key))
+        except MessageTooLarge:
+            reason = f"the batch at offset {batches.offset} has more than {BATCH_BYTES_MAX // 10**6} MB when it is unpacked"
+            raise ClientError(f"{key}: {reason}; the records after it begin at offset {batches.end_offset}") from None
+        except RaftlogError as error:
+            raise unreadable(key, batches.offset, error) from None
+        self._current = None
+        if key in self._ends and batches.offset >= self._ends[key]:
+            self._end(key)
+
+    def _take(self, batches: Batches, records: Iterator[Consumed], count: int, selection: Selection) -> Generator[Consumed]:
+        """Read at most `count` records, and yield the wanted ones.
+
+        In a group, the offset after all records that were read is stored for the next commit, wanted or not.
+        """
+        decode, is_wanted = self._decode, selection.is_wanted
+        offset = epoch = None
+        try:
+            for record in islice(records, count):
+                if decode is not None:
+                    record = decode(record)
                 self.read += 1
-                if selection.is_wanted(record):
+                if is_wanted(record):
                     yield record
                     self.selected += 1
-                read.append(message)
+                offset, epoch = record.offset, batches.leader_epoch
         finally:
             self._events.flush()  # Commit only what was written: the reader of a pipe may have ended, or the disk may be full.
-            for message in read if self._group is not None else ():
-                self._consumer.store_offsets(message)
+            if self._member is not None and offset is not None and epoch is not None:
+                self._member.store(batches.key, offset + 1, epoch)
 
-    def _end(self, place: Place) -> None:
+    def _end(self, key: TopicPartition) -> None:
         """Stop reading a partition: it has been read up to its end."""
-        from confluent_kafka import TopicPartition as Position
-
-        if place not in self._ended:
-            self._ended.add(place)
-            self._consumer.incremental_unassign([Position(*place)])
-
-    def _report_outage(self, error: KafkaError) -> None:
-        """librdkafka calls this for errors that it handles itself."""
-        from confluent_kafka import KafkaError
-
-        if error.code() == KafkaError._ALL_BROKERS_DOWN:
-            self._events.outage()
-
-    def _handle_error(self, message: Message) -> None:
-        """Note the end of a partition. Raise errors that do not go away by themselves."""
-        from confluent_kafka import OFFSET_BEGINNING, KafkaError
-        from confluent_kafka import TopicPartition as Position
-
-        error, topic, partition = message.error(), message.topic(), message.partition()
-        assert error is not None and partition is not None
-        topic = topic or self._topics[0]
-        if error.code() == KafkaError._PARTITION_EOF:
-            if (message.offset() or 0) >= self._ends.get((topic, partition), 0):  # A new leader may report an earlier end for a moment.
-                self._ended.add((topic, partition))
-        elif error.code() == KafkaError._AUTO_OFFSET_RESET:
-            self._events.gap(f"{topic}-{partition}: the next record was deleted before it could be read")
-            self._consumer.incremental_unassign([Position(topic, partition)])
-            self._consumer.incremental_assign([Position(topic, partition, OFFSET_BEGINNING)])
-        elif error.code() == KafkaError.GROUP_AUTHORIZATION_FAILED and self._group is None:
-            return  # librdkafka looks for a coordinator although no group is joined.
-        elif error.code() == KafkaError.GROUP_AUTHORIZATION_FAILED:
-            raise error_of_kind(error, f"group {self._group}: {error.str().rstrip('.')}: {ALLOW}")
-        elif not error.retriable():
-            fix = f": {ALLOW}" if error.code() == KafkaError.TOPIC_AUTHORIZATION_FAILED else ""
-            raise error_of_kind(error, f"{topic}: {error.str()}{fix}")
+        self._ended.add(key)
+        self._fetcher.drop(key)
 
 
 def push_newest(newest: list[Any], item: Any, count: int) -> None:
@@ -287,19 +288,6 @@ def push_newest(newest: list[Any], item: Any, count: int) -> None:
         heappush(newest, item)
     else:
         heappushpop(newest, item)
-
-
-def consumer_settings(group: str | None, *, earliest: bool, isolation: str) -> dict[str, Any]:
-    """Settings of librdkafka. It commits only offsets that were stored, which is done after the caller has handled a record."""
-    return {
-        "group.id": group or UNUSED_GROUP,
-        "enable.auto.commit": group is not None,
-        "enable.auto.offset.store": False,
-        "enable.partition.eof": True,
-        "fetch.queue.backoff.ms": QUEUE_PAUSE_MS,
-        "isolation.level": isolation.replace("-", "_"),
-        "auto.offset.reset": "error" if group is None else "earliest" if earliest else "latest",
-    }
 
 
 def consumed(message: Message) -> Consumed:

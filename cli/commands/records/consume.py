@@ -148,9 +148,7 @@ def consume(
         wanted = find_range(brokers, partitions, start=start if group is None else None, until_ms=until_ms, last=last, is_committed=is_committed)
     printer = Printer(write, lambda: waiting_for(reader, group))
     decode = decoder(session, registry, topics)
-    reader: Reader = Reader(
-        session, topics, events=printer, group=group, earliest=beginning, isolation=isolation, decode=decode, is_careful=wanted.is_careful
-    )
+    reader: Reader = Reader(session, topics, events=printer, group=group, earliest=beginning, isolation=isolation, decode=decode)
     try:
         if group is not None:
             reader.subscribe()

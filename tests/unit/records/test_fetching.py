@@ -9,8 +9,9 @@ import pytest
 
 from raftlog.client.errors import ClientError
 from raftlog.ids import TopicPartition
-from raftlog.protocol.batches import Compression, Record, encode_batch
+from raftlog.protocol.batches import Compression, Record, decode_records, encode_batch
 from raftlog.records import fetching
+from raftlog.records.unpacking import Batches
 
 PARTITION = TopicPartition("t", 0)
 BROKERS: Any = SimpleNamespace(leaders=lambda _topics: {})
@@ -29,7 +30,21 @@ def test_a_batch_is_unpacked_only_if_it_is_wanted_and_small_enough(monkeypatch: 
         list(fetching.read_windows(BROKERS, {PARTITION: (0, 5)}))
 
 
-@pytest.mark.parametrize(("size_bytes", "grows"), [(100, False), (200_000, True)])
-def test_consume_notices_records_that_grow_much(monkeypatch: pytest.MonkeyPatch, size_bytes: int, grows: bool) -> None:
-    monkeypatch.setattr(fetching, "fetch", lambda *_, **__: {PARTITION: batch(0, bytes(size_bytes))})
-    assert fetching.grows_much(BROKERS, {PARTITION: 0}) is grows
+def test_records_are_unpacked_as_the_protocol_reads_them() -> None:
+    sizes = (None, 0, 1, 63, 64, 8191, 8192)
+    contents = [None if size is None else bytes(size) for size in sizes]
+    records = [Record(0, time_ms, key, value) for time_ms in (5000, 0, 2**40) for key in contents for value in contents]
+    records += [Record(0, 1, None, b"v", (("é", None), ("a", b"b")))] * 8200
+    data = encode_batch(records, base_offset=5) + encode_batch(records[:2], base_offset=9000, log_append_time_ms=9, compression=Compression.GZIP)
+    batches = Batches(PARTITION, data + data[:100], 6, size_bytes_max=100)
+    assert [(*each[2:6], tuple(each.headers)) for each in batches.until()] == decode_records(data)[1:]
+    assert batches.offset == 9002
+
+
+def test_aborted_transactions_are_left_out() -> None:
+    steps = [(1, b"committed"), (1, None), (1, b"aborted"), (2, b"other"), (1, b"aborted"), (1, None), (1, b"next")]
+    data = b"".join(
+        encode_batch([Record(0, 7, None, value)], base_offset=offset, producer_id=producer, transactional=True, control=value is None)
+        for offset, (producer, value) in enumerate(steps)
+    )
+    assert [each.value for each in Batches(PARTITION, data, 0, size_bytes_max=9, aborted=[(2, 1)]).until()] == [b"committed", b"other", b"next"]

@@ -1,0 +1,144 @@
+"""Turns the answer to a Fetch into records. Only one batch is unpacked at a time, because 100 kB of zstd may be gigabytes."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from raftlog.errors import CorruptMessage, RaftlogError
+from raftlog.ids import TopicPartition
+from raftlog.protocol.batches import (
+    COMPRESSION_MASK,
+    CONTROL,
+    HEADER_BYTES,
+    LOG_APPEND_TIME,
+    MAGIC,
+    MAGIC_POSITION,
+    TRANSACTIONAL,
+    BatchHeader,
+    parse_header,
+    read_varint,
+    size_at,
+    verify,
+)
+from raftlog.protocol.compression import decompress_bounded
+
+from .text import Consumed, Headers
+
+SMALL: Final = tuple((byte >> 1) ^ -(byte & 1) for byte in range(0x80))  # The values of the varints of one byte.
+
+
+def last_batch_in(data: bytes) -> tuple[int, BatchHeader | None]:
+    """Return the size of all complete batches, and the header of the last one. Raises RaftlogError if the first one is not valid."""
+    position, last, end = 0, None, len(data)
+    try:
+        while end - position > MAGIC_POSITION:
+            if data[position + MAGIC_POSITION] != MAGIC:
+                verify(data, position)
+            size_bytes = size_at(data, position)
+            if position + size_bytes > end:
+                break
+            last, position = position, position + size_bytes
+    except RaftlogError:
+        if last is None:
+            raise
+    return position, None if last is None else parse_header(data, last)
+
+
+class Batches:
+    """The records in some batches of a partition, from an offset on. Iterating raises RaftlogError, and MessageTooLarge beyond `size_bytes_max`.
+
+    `aborted` has the first offset and the producer id of each transaction to leave out.
+    """
+
+    def __init__(self, key: TopicPartition, data: bytes, start: int, *, size_bytes_max: int, aborted: Sequence[tuple[int, int]] = ()) -> None:
+        self.key = key
+        self.offset = start  # Where the current batch begins, or `start` if that is later.
+        self.end_offset = start  # Where it ends.
+        self.leader_epoch = -1  # That of the current batch.
+        self._data, self._size_bytes_max, self._aborted = data, size_bytes_max, aborted
+
+    def until(self, end: int | None = None) -> Iterator[Consumed]:
+        """Yield the records before `end`. Later batches are not unpacked. Afterwards, `offset` says where to continue."""
+        data, position, size_bytes = self._data, 0, last_batch_in(self._data)[0]
+        waiting, aborting = sorted(self._aborted, reverse=True), set()
+        while position < size_bytes:
+            if end is not None and int.from_bytes(data[position : position + 8]) >= end:
+                self.offset = end
+                return
+            header = verify(data, position)
+            base_offset, _, self.leader_epoch, _, _, attributes, last_delta, _, _, producer_id, _, _, _ = header
+            self.end_offset = base_offset + last_delta + 1
+            first, position = position + HEADER_BYTES, position + header.size_bytes
+            while waiting and waiting[-1][0] < self.end_offset:
+                aborting.add(waiting.pop()[1])
+            if attributes & CONTROL:
+                aborting.discard(producer_id)
+            elif self.end_offset > self.offset and not (attributes & TRANSACTIONAL and producer_id in aborting):
+                content = data[first:position]
+                if attributes & COMPRESSION_MASK:
+                    content = bytes(decompress_bounded(content, attributes & COMPRESSION_MASK, size_bytes_max=self._size_bytes_max))
+                yield from _records(content, header, self.key, self.offset, self.end_offset if end is None else end)
+            self.offset = max(self.offset, self.end_offset)
+
+
+def _records(content: bytes, header: BatchHeader, partition: TopicPartition, start: int, end: int) -> Iterator[Consumed]:
+    """Yield the records between two offsets. Short varints are read in place: `iterate_records` takes twice as long."""
+    topic, number = partition
+    base_offset, base_ms = header.base_offset, header.base_timestamp_ms
+    fixed_ms = header.max_timestamp_ms if header.attributes & LOG_APPEND_TIME else None
+    new, small, at = tuple.__new__, SMALL, 0
+    try:
+        for _ in range(header.record_count):
+            if (byte := content[at]) < 0x80:
+                size, at = small[byte], at + 1
+            elif not byte & 1 and (second := content[at + 1]) < 0x80:
+                size, at = (byte - 0x80 >> 1) + (second << 6), at + 2
+            else:
+                size, at = read_varint(content, at)
+            record_end = at + size
+            if (byte := content[at + 1]) < 0x80:  # After the attributes, which are unused.
+                delta_ms, at = small[byte], at + 2
+            else:
+                delta_ms, at = read_varint(content, at + 1)
+            if (byte := content[at]) < 0x80:
+                offset, at = base_offset + small[byte], at + 1
+            elif not byte & 1 and (second := content[at + 1]) < 0x80:
+                offset, at = base_offset + (byte - 0x80 >> 1) + (second << 6), at + 2
+            else:
+                offset, at = read_varint(content, at)
+                offset += base_offset
+            if (byte := content[at]) < 0x80:
+                size, at = small[byte], at + 1
+            else:
+                size, at = read_varint(content, at)
+            key = None if size < 0 else content[at : (at := at + size)]
+            if (byte := content[at]) < 0x80:
+                size, at = small[byte], at + 1
+            elif not byte & 1 and (second := content[at + 1]) < 0x80:
+                size, at = (byte - 0x80 >> 1) + (second << 6), at + 2
+            else:
+                size, at = read_varint(content, at)
+            value = None if size < 0 else content[at : (at := at + size)]
+            headers, at = _headers(content, at) if content[at] else ([], at + 1)
+            if at != record_end:
+                raise IndexError
+            if start <= offset < end:
+                time_ms = base_ms + delta_ms if fixed_ms is None else fixed_ms
+                yield new(Consumed, (topic, number, offset, time_ms, key, value, headers, "", "", ()))
+    except IndexError:
+        raise CorruptMessage("one of its records is malformed") from None
+
+
+def _headers(content: bytes, at: int) -> tuple[Headers, int]:
+    """Return the headers of a record, and the position after them. Raises IndexError."""
+    count, at = read_varint(content, at)
+    headers: Headers = []
+    for _ in range(count):
+        size, at = read_varint(content, at)
+        name = content[at : (at := at + max(0, size))].decode(errors="replace")
+        size, at = read_varint(content, at)
+        headers.append((name, None if size < 0 else content[at : (at := at + size)]))
+    if at > len(content):
+        raise IndexError
+    return headers, at
