@@ -14,7 +14,7 @@ from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from raftlog.extras import needed_for, pip_command
+from raftlog.extras import needed_for
 from raftlog.text import addresses
 from raftlog.text.addresses import PORT_DEFAULT, PROTOCOLS, Server, servers_text
 
@@ -22,7 +22,7 @@ from .errors import ClientError, InvalidArgument, Unreachable, reason_of
 from .progress import Status
 
 if TYPE_CHECKING:
-    from confluent_kafka import Consumer, Producer, ShareConsumer
+    from confluent_kafka import Consumer, Producer
 
     from .login import ClientLogin
 
@@ -135,16 +135,6 @@ class Session:
 
         self.reach()
         return Consumer(self._client_settings() | settings, logger=_silent_logger())
-
-    def share_consumer(self, **settings: Any) -> ShareConsumer:
-        with needed_for("reading records"):
-            import confluent_kafka
-
-        if not hasattr(confluent_kafka, "ShareConsumer"):
-            raise ClientError(f"share groups need a newer confluent-kafka; install it with: {pip_command('--upgrade', 'confluent-kafka')}")
-
-        self.reach()
-        return confluent_kafka.ShareConsumer(self._client_settings() | {"log_level": 3} | settings)  # It takes no logger.
 
     def _client_settings(self) -> dict[str, Any]:
         # Without a callback, librdkafka prints each lost connection on standard error. Commands report errors themselves.

@@ -11,8 +11,11 @@ copies.py       gives a copy the partitions of its original              deliver
 Reading
 reader.py       reads, alone or in a group                               share_reader.py    reads in a share group
 ranges.py       the offsets between which to read                        windows.py      steps through a partition
-fetcher.py      fetches from the leaders, over links.py                  membership.py   joins a group and commits, with librdkafka
-unpacking.py    turns one batch at a time into records                   filters.py      selects records
+fetcher.py      fetches from the leaders, in a fetch_session.py          share_fetcher.py   acquires and acknowledges records
+membership.py   joins a group and commits, with librdkafka               share_membership.py    joins a share group
+leaders.py      knows the leaders                                        acquired.py     what to acknowledge
+unpacking.py    turns one batch at a time into records                   old_formats.py  messages from before Kafka 0.11
+links.py        a connection and a thread for each broker                filters.py      selects records
 fetching.py     reads a few records for the console
 
 Text

@@ -178,7 +178,8 @@ class RecordAdmin(Connected):
         have a schema are converted to JSON.
 
         Raises NotFound at once. The iterator raises ClientError if records can't be decoded, and Unreachable if none arrives for 30 s before
-        the end. Without a group, it also raises ClientError if records are deleted before it has read them.
+        the end. Without a group, it also raises ClientError if records are deleted before it has read them, or their topic is
+        created again. A compressed batch may have 100 MB when it is unpacked; a larger one raises ClientError.
         """
         places = {"partitions": partitions, "offset": offset, "since": since, "until": until, "tail": tail}
         conditions = names_of(where, "condition")

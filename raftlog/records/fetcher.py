@@ -7,29 +7,26 @@ from __future__ import annotations
 
 import time
 from collections import defaultdict, deque
-from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from collections.abc import Callable, Collection, Mapping
 from itertools import groupby
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from raftlog.client.brokers import RETRIABLE_CODES
-from raftlog.client.errors import ClientError, Refused, Unreachable
-from raftlog.client.lookups import BY_NAME_VERSION_MAX, FETCH_WAIT_MS, addresses_in, leaders_in, metadata_request
+from raftlog.client.errors import Refused
+from raftlog.client.lookups import BY_NAME_VERSION_MAX, FETCH_WAIT_MS
 from raftlog.client.session import RETRY_PAUSE_S, Session
 from raftlog.client.wire import error_of
 from raftlog.codes import ApiKey, Code
 from raftlog.errors import RaftlogError
-from raftlog.ids import NO_LEADER_EPOCH, NO_NODE, TopicPartition
+from raftlog.ids import NO_LEADER_EPOCH, NO_NODE, NO_UUID, TopicPartition
 
-from .fetching import ANSWER_BYTES_MAX, PARTITION_BYTES_MAX, unreadable
+from .fetch_session import FetchSession, Position, Wanted
+from .fetching import ANSWER_BYTES_MAX
+from .leaders import DOUBT_S, PASSING_CODES, SLOW_S, Leader, Leaders
 from .links import Address, Links, Request
-from .unpacking import Batches, last_batch_in
+from .unpacking import Batches, complete_batches, unreadable
 
-BATCH_BYTES_MAX: Final = 100_000_000  # Of a compressed batch when it is unpacked. librdkafka has the same limit for zstd.
-SLOW_S: Final = 2.0  # If a leader has not answered for this long, another broker may have taken over.
-METADATA_AGE_S_MAX: Final = 30.0
-DOUBT_S: Final = 3.0  # A broker that starts or stops may refuse a login, or not know a topic. Such an error counts when it has lasted this long.
-PASSING_CODES: Final = RETRIABLE_CODES | {Code.UNKNOWN_TOPIC_OR_PARTITION, Code.REPLICA_NOT_AVAILABLE, Code.REQUEST_TIMED_OUT}
+ANSWERS_BYTES_MAX: Final = 64 * 1024 * 1024  # Of all brokers together.
+SESSION_CODES: Final = frozenset({Code.FETCH_SESSION_ID_NOT_FOUND, Code.INVALID_FETCH_SESSION_EPOCH, Code.FETCH_SESSION_TOPIC_ID_ERROR})
 
 
 class End(NamedTuple):
@@ -46,49 +43,48 @@ class Lost(NamedTuple):
     end: int | None = None
 
 
-Fetched: TypeAlias = Batches | End | Lost
+class Recreated(NamedTuple):
+    """The topic of a partition was deleted and created again. The partition is no longer fetched. `offset` was the position in the old topic."""
+
+    key: TopicPartition
+    offset: int
 
 
-@dataclass(slots=True)
-class Position:
-    offset: int  # EARLIEST or LATEST until the leader has told the offset.
-    epoch: int = NO_LEADER_EPOCH  # That of the last batch. With it, a new leader tells if the log was cut off.
-    is_new: bool = True  # The first request does not wait for records.
+Fetched: TypeAlias = Batches | End | Lost | Recreated
 
 
 class Fetcher:
     """Has at most one Fetch on the way to each broker, also while the caller handles the last answer. Call `close` at the end."""
 
-    def __init__(self, session: Session, *, is_committed: bool, on_outage: Callable[[], None]) -> None:
+    def __init__(self, session: Session, topics: Collection[str], *, is_committed: bool, on_outage: Callable[[], None]) -> None:
         """Raises Unreachable if no bootstrap server accepts a connection."""
-        self._servers: list[Address] = [(server.host, server.port) for server in session.servers]
-        self._known = deque(dict.fromkeys([session.reach(), *self._servers]))  # They are asked for metadata in turn.
         self._links = Links(session)
-        self._is_committed, self._on_outage = is_committed, on_outage
+        self._leaders = Leaders(session, self._links, topics, on_outage=on_outage)
+        self._is_committed = is_committed
         self._positions: dict[TopicPartition, Position] = {}  # Partitions that got records move to the end, so that all get their turn.
-        self._leaders: dict[TopicPartition, Address] = {}
+        self._ends: Mapping[TopicPartition, int] = {}
+        self._assigned_s = 0.0
+        self._plan: dict[Address, Wanted] | None = None  # What to fetch from each broker. None after a change.
+        self._is_searching = False  # True if the plan lacks a partition, because its leader is not known.
+        self._hurried: set[Address] = set()  # The brokers of the plan that have a new position. They must answer at once.
+        self._sessions: dict[Address, FetchSession] = defaultdict(FetchSession)
         self._fetching: dict[Address, float] = {}  # When each open Fetch or ListOffsets was sent.
-        self._describing: set[Address] = set()  # The brokers with an open Metadata request.
-        self._described_s = -METADATA_AGE_S_MAX
-        self._failed: set[Address] = set()
-        self._doubts: dict[Address | TopicPartition, float] = {}  # Since when each has had its error.
         self._ready: deque[Fetched] = deque()
 
     def close(self) -> None:
         self._links.close()
 
-    def assign(self, starts: Mapping[TopicPartition, tuple[int, int]]) -> None:
-        """Fetch these partitions, and no others. Each has an offset, and the leader epoch of the record before it."""
-        self._positions = {key: Position(*start) for key, start in starts.items()}
+    def assign(self, starts: Mapping[TopicPartition, tuple[int, int]], ends: Mapping[TopicPartition, int]) -> None:
+        """Fetch these partitions, up to `ends` in those that have one. A start is an offset, and the leader epoch of the record before it."""
+        self._positions = {key: Position(*start) for key, start in starts.items() if key not in ends or start[0] < ends[key]}
+        self._ends, self._assigned_s, self._plan = ends, time.monotonic(), None
         self._ready.clear()
-        self._doubts.clear()
+        for session in self._sessions.values():
+            session.restart()
 
     def seek(self, key: TopicPartition, offset: int) -> None:
-        """Fetch a partition again after it was Lost."""
-        self._positions[key] = Position(offset)
-
-    def drop(self, key: TopicPartition) -> None:
-        self._positions.pop(key, None)
+        """Fetch a partition again after it was Lost or Recreated."""
+        self._move(key, Position(offset))
 
     def next(self, wait_s: float) -> Fetched | None:
         """Return what was fetched next, or None if nothing arrives in time. Raises ClientError."""
@@ -96,156 +92,141 @@ class Fetcher:
         while not self._ready:
             self._send()
             left_s = deadline_s - time.monotonic()
-            if (received := self._links.receive(max(0, min(left_s, RETRY_PAUSE_S)))) is not None:
+            if not self._ready and (received := self._links.receive(max(0, min(left_s, RETRY_PAUSE_S)))) is not None:
                 self._receive(*received)
                 self._send()
             if left_s <= 0:
                 break
         return self._ready.popleft() if self._ready else None
 
+    @property
+    def missing_topics(self) -> Collection[str]:
+        """The topics that are still to be fetched, but do not exist according to the last metadata."""
+        missing = self._leaders.missing
+        return missing and {key.topic for key in self._positions if key.topic in missing and key not in self._leaders.current}
+
+    def _move(self, key: TopicPartition, position: Position | None) -> None:
+        self._positions.pop(key, None)
+        if position is not None:
+            self._positions[key] = position
+        self._plan = None
+
+    def _make_plan(self) -> dict[Address, Wanted]:
+        plan: dict[Address, dict[TopicPartition, tuple[Leader, Position]]] = defaultdict(dict)
+        self._is_searching, self._hurried = False, set()
+        for key, position in list(self._positions.items()):
+            if (leader := self._leaders.current.get(key)) is None:
+                self._is_searching = True
+            elif position.topic_id != leader.topic_id and NO_UUID not in (position.topic_id, leader.topic_id):
+                self._move(key, None)
+                self._ready.append(Recreated(key, position.offset))
+            else:
+                plan[leader.address][key] = leader, position
+                if position.is_new:
+                    self._hurried.add(leader.address)
+        return dict(plan)
+
     def _send(self) -> None:
         now_s = time.monotonic()
-        led: dict[Address | None, list[TopicPartition]] = defaultdict(list)
-        for key in self._positions:
-            led[self._leaders.get(key)].append(key)
-        for address, keys in led.items():
-            if address is not None and address not in self._fetching:
+        if self._plan is None:
+            self._plan = self._make_plan()
+        for address, wanted in self._plan.items():
+            if address not in self._fetching:
                 self._fetching[address] = now_s
-                self._links.send(self._request(address, keys))
-        is_slow = any(now_s - self._fetching[address] > SLOW_S for address in led if address is not None)
-        if led and now_s - self._described_s >= (RETRY_PAUSE_S if None in led else SLOW_S / 2 if is_slow else METADATA_AGE_S_MAX):
-            self._describe(now_s)
+                self._links.send(self._request(address, wanted, ANSWERS_BYTES_MAX // len(self._plan)))
+        if self._positions:
+            is_slow = any(now_s - self._fetching[address] > SLOW_S for address in self._plan)
+            self._leaders.refresh(is_searching=self._is_searching, is_slow=is_slow)
 
-    def _describe(self, now_s: float) -> None:
-        address = next((address for address in self._known if address not in self._describing), None)
-        if address is not None:
-            self._known.remove(address)
-            self._known.append(address)
-            self._describing.add(address)
-            self._described_s = now_s
-            topics = {key.topic for key in self._positions}
-            self._links.send(Request(address, ApiKey.METADATA, metadata_request(sorted(topics)), topics))
-
-    def _request(self, address: Address, keys: list[TopicPartition]) -> Request:
+    def _request(self, address: Address, wanted: Wanted, size_bytes: int) -> Request:
         """Return a Fetch for the partitions, or first a ListOffsets for those that need one."""
-        unknown = [key for key in keys if self._positions[key].offset < 0]
-        asked = {key: (self._positions[key], self._positions[key].offset) for key in unknown or keys}
-        topics = [(topic, [(key.partition, asked[key][0]) for key in some]) for topic, some in groupby(asked, lambda key: key.topic)]
         fields: dict[str, Any] = {"replica_id": NO_NODE, "isolation_level": int(self._is_committed)}
-        if unknown:
+        is_hurried = address in self._hurried
+        if is_hurried and (unknown := [key for key, (_, position) in wanted.items() if position.offset < 0]):
+            asked = {key: {"current_leader_epoch": wanted[key][0].epoch, "timestamp": wanted[key][1].offset} for key in unknown}
             fields["topics"] = [
-                {
-                    "name": topic,
-                    "partitions": [{"partition_index": number, "current_leader_epoch": -1, "timestamp": at.offset} for number, at in some],
-                }
-                for topic, some in topics
+                {"name": topic, "partitions": [{"partition_index": key.partition, **asked[key]} for key in keys]}
+                for topic, keys in groupby(sorted(unknown), lambda key: key.topic)
             ]
-            return Request(address, ApiKey.LIST_OFFSETS, fields | {"timeout": 0}, asked)
-        fields["topics"] = [
-            {
-                "topic": topic,
-                "partitions": [
-                    {"partition": number, "fetch_offset": at.offset, "last_fetched_epoch": at.epoch, "partition_max_bytes": PARTITION_BYTES_MAX}
-                    for number, at in some
-                ],
-            }
-            for topic, some in topics
-        ]
-        wait_ms = 0 if any(position.is_new for position, _ in asked.values()) else FETCH_WAIT_MS
-        return Request(
-            address, ApiKey.FETCH, fields | {"max_wait": wait_ms, "min_bytes": 1, "max_bytes": ANSWER_BYTES_MAX}, asked, BY_NAME_VERSION_MAX
-        )
+            return Request(address, ApiKey.LIST_OFFSETS, fields | {"timeout": 0}, wanted)
+        fields |= {"max_wait": 0 if is_hurried else FETCH_WAIT_MS, "min_bytes": 1, "max_bytes": min(size_bytes, ANSWER_BYTES_MAX)}
+        fields |= self._sessions[address].fields(wanted)
+        has_ids = all(topic["topic_id"] != NO_UUID for topic in fields["topics"]) and self._leaders.names
+        return Request(address, ApiKey.FETCH, fields, wanted, None if has_ids else BY_NAME_VERSION_MAX)
 
     def _receive(self, request: Request, answer: Any) -> None:
-        address = request.address
         if request.api_key == ApiKey.METADATA:
-            self._describing.discard(address)
-        else:
-            del self._fetching[address]
-        if not isinstance(answer, Exception) and request.api_key == ApiKey.FETCH:
-            answer = error_of(getattr(answer, "error_code", 0)) or answer
-        if isinstance(answer, Exception):
-            self._fail(address, answer)
+            self._leaders.accept(request, answer)
+            self._plan = None
             return
-        self._failed.discard(address)
-        self._doubts.pop(address, None)
-        if request.api_key == ApiKey.METADATA:
-            self._learn(answer, request.subject)
-            return
-        is_fetch = request.api_key == ApiKey.FETCH
-        asked: Mapping[TopicPartition, tuple[Position, int]] = request.subject
-        for topic in answer.responses if is_fetch else answer.topics:
-            for item in topic.partitions:
-                key = TopicPartition(topic.topic if is_fetch else topic.name, item.partition_index)
-                position, offset = asked[key]
-                if position is not self._positions.get(key) or position.offset != offset or self._leaders.get(key) != address:
-                    continue  # The answer is outdated.
-                if item.error_code:
-                    self._refused(key, position, item.error_code)
-                elif is_fetch:
-                    self._advance(key, position, item)
-                else:
-                    position.offset = item.offset
-
-    def _fail(self, address: Address, error: Exception) -> None:
-        if not isinstance(error, ClientError):
-            raise error
-        if isinstance(error, Unreachable):
-            self._doubts.pop(address, None)
+        del self._fetching[request.address]
+        wanted, session, is_fetch = request.subject, self._sessions[request.address], request.api_key == ApiKey.FETCH
+        code = 0 if not is_fetch or isinstance(answer, Exception) else answer.error_code
+        if code in SESSION_CODES:
+            session.restart()
+        elif not self._leaders.accept(request, error_of(code) or answer):
+            session.restart()
+            self._plan = None
+        elif not is_fetch:
+            for topic in answer.topics:
+                self._read(topic.name, topic.partitions, wanted, self._found)
         else:
-            self._doubt(address, error)
-        self._leaders = {key: leader for key, leader in self._leaders.items() if leader != address}
-        if address not in self._failed:
-            self._failed.add(address)
-            if self._failed.issuperset(self._known):
-                self._on_outage()
+            session.answered(answer.session_id)
+            for topic in answer.responses:
+                self._read(topic.topic or self._leaders.names.get(topic.topic_id, ""), topic.partitions, wanted, self._advance)
 
-    def _doubt(self, subject: Address | TopicPartition, error: ClientError) -> None:
-        if time.monotonic() - self._doubts.setdefault(subject, time.monotonic()) >= DOUBT_S:
-            raise error
-
-    def _learn(self, metadata: Any, topics: set[str]) -> None:
-        addresses, leaders = addresses_in(metadata), leaders_in(metadata)
-        wanted = dict.fromkeys([*addresses.values(), *self._servers])
-        self._known = deque(dict.fromkeys([*(address for address in self._known if address in wanted), *wanted]))
-        self._leaders = {key: addresses[leader] for key, leader in leaders.items() if leader != NO_NODE}
-        codes = {topic.name: topic.error_code for topic in metadata.topics}
-        for key in (key for key in self._positions if key.topic in topics):
-            code = codes.get(key.topic) or Code.UNKNOWN_TOPIC_OR_PARTITION
-            if key in leaders or code in RETRIABLE_CODES:
-                self._doubts.pop(key, None)
+    def _read(self, topic: str, items: Any, wanted: Wanted, take: Callable[[TopicPartition, Position, Any], None]) -> None:
+        for item in items:
+            key = TopicPartition(topic, item.partition_index)
+            if key not in wanted:
+                continue
+            leader, position = wanted[key]
+            if position is not self._positions.get(key) or leader != self._leaders.current.get(key):
+                self._sessions[leader.address].restart()  # The answer is outdated. A new session repeats what still matters.
+            elif item.error_code:
+                self._refused(key, leader, position, item.error_code)
             else:
-                self._doubt(key, Refused(code, f"{key.topic}: {error_of(code)}"))
+                if position.topic_id != leader.topic_id:
+                    self._move(key, position := position._replace(topic_id=leader.topic_id))
+                take(key, position, item)
 
-    def _refused(self, key: TopicPartition, position: Position, code: int) -> None:
-        if code in PASSING_CODES:
-            del self._leaders[key]
-        elif code != Code.OFFSET_OUT_OF_RANGE:
+    def _refused(self, key: TopicPartition, leader: Leader, position: Position, code: int) -> None:
+        if code not in PASSING_CODES and code != Code.OFFSET_OUT_OF_RANGE:
             raise Refused(code, f"{key.topic}: {error_of(code)}")
+        # A group has read from a later leader than this one. If no broker knows a later one, its offsets are from another cluster.
+        seems_deposed = NO_LEADER_EPOCH < leader.epoch < position.epoch and time.monotonic() - self._assigned_s < DOUBT_S
+        if code in PASSING_CODES or seems_deposed:
+            self._leaders.forget(key)
+            self._plan = None
         elif position.epoch != NO_LEADER_EPOCH:  # The leader may only have forgotten the epoch.
-            position.epoch = NO_LEADER_EPOCH
+            self._move(key, position._replace(epoch=NO_LEADER_EPOCH))
         else:
-            del self._positions[key]
+            self._move(key, None)
             self._ready.append(Lost(key))
 
+    def _found(self, key: TopicPartition, position: Position, item: Any) -> None:
+        self._move(key, position._replace(offset=item.offset))
+
     def _advance(self, key: TopicPartition, position: Position, item: Any) -> None:
-        position.is_new = False
-        diverging = getattr(item, "diverging_epoch", None)
+        diverging = item.diverging_epoch
         if diverging is not None and diverging.end_offset >= 0:
-            position.epoch, position.is_new = NO_LEADER_EPOCH, True
             if diverging.end_offset < position.offset:
-                del self._positions[key]
+                self._move(key, None)
                 self._ready.append(Lost(key, diverging.end_offset))
+            else:
+                self._move(key, position._replace(epoch=NO_LEADER_EPOCH, is_new=True))
             return
         data = bytes(item.records or b"")
         try:
-            size_bytes, last = last_batch_in(data)
+            size_bytes, end_offset, epoch = complete_batches(data)
         except RaftlogError as error:
             raise unreadable(key, position.offset, error) from None
-        if last is not None:
+        if size_bytes:
             aborted = [(each.first_offset, each.producer_id) for each in item.aborted_transactions or ()] if self._is_committed else []
-            self._ready.append(Batches(key, data[:size_bytes], position.offset, size_bytes_max=BATCH_BYTES_MAX, aborted=aborted))
-            position.offset, position.epoch = max(position.offset, last.end_offset), last.leader_epoch
-            self._positions[key] = self._positions.pop(key)
+            self._ready.append(Batches(key, data[:size_bytes], position.offset, aborted=aborted))
+            position = Position(max(position.offset, end_offset), epoch, position.topic_id, is_new=False)
+            self._move(key, None if key in self._ends and position.offset >= self._ends[key] else position)
+        elif position.is_new:
+            self._move(key, position._replace(is_new=False))
         if position.offset >= (item.last_stable_offset if self._is_committed else item.high_watermark):
             self._ready.append(End(key, position.offset))

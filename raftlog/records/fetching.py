@@ -18,7 +18,7 @@ from raftlog.ids import TopicPartition
 from raftlog.text.shell import shell_command
 
 from .text import Consumed
-from .unpacking import Batches
+from .unpacking import Batches, unreadable
 
 PARTITION_BYTES_MAX: Final = 1024 * 1024
 ANSWER_BYTES_MAX: Final = 8 * 1024 * 1024
@@ -92,9 +92,10 @@ def _raise_unless_ended(key: TopicPartition, problem: ClientError) -> None:
 
 def _records_in(data: bytes, key: TopicPartition, start: int, end: int) -> Generator[Consumed, None, int]:
     """Yield the records between two offsets, and return the offset from which to continue. Raises ClientError."""
-    batches = Batches(key, data, start, size_bytes_max=UNPACKED_BYTES_MAX)
+    batches = Batches(key, data, start)
     try:
-        yield from batches.until(end)
+        for record in batches.until(end, size_bytes_max=UNPACKED_BYTES_MAX):
+            yield record._replace(timestamp_ms=None) if record.timestamp_ms == -1 else record
     except MessageTooLarge:
         start = batches.offset
         command = shell_command("raftlog", "consume", "--partition", str(key.partition), "--offset", str(start), "--count", "1", names=[key.topic])
@@ -103,7 +104,3 @@ def _records_in(data: bytes, key: TopicPartition, start: int, end: int) -> Gener
     except RaftlogError as error:
         raise unreadable(key, batches.offset, error) from None
     return batches.offset
-
-
-def unreadable(key: TopicPartition, offset: int, error: RaftlogError) -> ClientError:
-    return ClientError(f"{key}: the batch at offset {offset} can't be read: {error}")

@@ -11,9 +11,10 @@ from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from raftlog.client.brokers import Brokers
-from raftlog.client.errors import ClientError, Unreachable
+from raftlog.client.errors import ClientError, NotFound, Unreachable
 from raftlog.client.lookups import EARLIEST, LATEST
 from raftlog.client.session import Session
+from raftlog.codes import Code
 from raftlog.ids import NO_LEADER_EPOCH, TopicPartition
 
 from .delivery_problems import why_silent
@@ -23,8 +24,6 @@ from .text import Consumed
 from .windows import STEP_GROWTH, Unread
 
 if TYPE_CHECKING:
-    from confluent_kafka import Message
-
     from .fetcher import Fetched
     from .unpacking import Batches
 
@@ -33,6 +32,7 @@ Place: TypeAlias = tuple[str, int]  # Equal to a TopicPartition, and faster to c
 MESSAGES_PER_POLL_MAX: Final = 500
 POLL_S: Final = 0.2
 SILENCE_S_MAX: Final = 30.0  # Unless it follows, a reader gives up after this time without an answer. Long enough for a failover.
+MISSING_S_MAX: Final = 3.0  # Or after this time, if a topic is missing. A broker that starts may not know it for a moment.
 JOIN_S_MAX: Final = 330.0  # A rebalance waits for members that have crashed, up to their max.poll.interval.ms of 300 s.
 READ_UNCOMMITTED: Final = "read-uncommitted"
 READ_COMMITTED: Final = "read-committed"
@@ -99,11 +99,12 @@ class Reader:
         self._decode = decode
         self._session, self._topics, self._events = session, topics, events
         self._reset = EARLIEST if earliest else LATEST  # Where a group starts without a valid offset.
-        self._fetcher = Fetcher(session, is_committed=isolation == READ_COMMITTED, on_outage=events.outage)
+        self._fetcher = Fetcher(session, topics, is_committed=isolation == READ_COMMITTED, on_outage=events.outage)
         self._member = None if group is None else Membership(session, group, isolation=isolation, on_change=self._rebalanced)
         self._current: tuple[Batches, Iterator[Consumed]] | None = None  # What is being read, and the rest of its records.
         self._assigned: set[Place] | None = None
         self._ended: set[Place] = set()  # Partitions that have been read to their end.
+        self._recreated: set[str] = set()  # Topics that were created again meanwhile. All their records are new.
         self._ends: Mapping[TopicPartition, int] = {}  # The offset at which to stop in each partition.
 
     def close(self) -> None:
@@ -131,9 +132,7 @@ class Reader:
         """Read these partitions from these offsets, up to `ends` in those that have one."""
         self._ends = ends
         self._fetch({key: (start, NO_LEADER_EPOCH) for key, start in starts.items()})
-        for key, end in ends.items():
-            if starts[key] >= end:
-                self._end(key)
+        self._ended = {key for key, end in ends.items() if starts[key] >= end}
 
     def subscribe(self) -> None:
         """Join the group."""
@@ -141,12 +140,13 @@ class Reader:
         self._member.join(self._topics)
 
     def _rebalanced(self, committed: Mapping[TopicPartition, tuple[int, int]] | None) -> None:
-        self._fetch({key: found if found[0] >= 0 else (self._reset, NO_LEADER_EPOCH) for key, found in (committed or {}).items()})
+        resets = {key: (EARLIEST if key.topic in self._recreated else self._reset, NO_LEADER_EPOCH) for key in committed or ()}
+        self._fetch(resets | {key: found for key, found in (committed or {}).items() if found[0] >= 0})
         if committed is None:
             self._assigned = None
 
     def _fetch(self, starts: Mapping[TopicPartition, tuple[int, int]]) -> None:
-        self._fetcher.assign(starts)
+        self._fetcher.assign(starts, self._ends)
         self._assigned, self._ended, self._current = set(starts), set(), None
 
     def _starts_of_newest(self, bounds: Bounds, count: int) -> dict[TopicPartition, int]:
@@ -208,6 +208,8 @@ class Reader:
                 yield from self._take(*self._current, min(selection.batch_max, left), selection)
             if has_advanced or selection.follow or self.has_partitions != had_partitions:
                 answered_s, had_partitions = time.monotonic(), self.has_partitions
+            if time.monotonic() - answered_s > MISSING_S_MAX and (missing := self._fetcher.missing_topics):
+                raise NotFound(Code.UNKNOWN_TOPIC_OR_PARTITION, f"{min(missing)}: the topic was deleted before it was read to its end")
             silence_s_max = SILENCE_S_MAX if had_partitions else JOIN_S_MAX
             if time.monotonic() - answered_s > silence_s_max:
                 with Brokers(self._session) as brokers:
@@ -217,7 +219,7 @@ class Reader:
 
     def _note(self, fetched: Fetched | None) -> bool:
         """Return True if what was fetched has brought the reader forward."""
-        from .fetcher import End, Lost
+        from .fetcher import End, Lost, Recreated
 
         if fetched is None:
             return False
@@ -228,8 +230,13 @@ class Reader:
             self._ended.add(key)
             return True
         self._ended.discard(key)
-        if not isinstance(fetched, Lost):
+        if not isinstance(fetched, Lost | Recreated):
             self._current = fetched, self._records_in(fetched)
+        elif isinstance(fetched, Recreated):
+            self._recreated.add(key.topic)
+            if self._member is None and fetched.offset > 0:
+                self._events.gap(f"{key}: the topic was deleted and created again")
+            self._fetcher.seek(key, EARLIEST)
         elif self._member is not None:
             self._fetcher.seek(key, self._reset if fetched.end is None else fetched.end)
         else:
@@ -238,22 +245,11 @@ class Reader:
         return True
 
     def _records_in(self, batches: Batches) -> Iterator[Consumed]:
-        from raftlog.errors import MessageTooLarge, RaftlogError
-
-        from .fetcher import BATCH_BYTES_MAX
-        from .fetching import unreadable
-
         key = batches.key
-        try:
-            yield from batches.until(self._ends.get(key))
-        except MessageTooLarge:
-            reason = f"the batch at offset {batches.offset} has more than {BATCH_BYTES_MAX // 10**6} MB when it is unpacked"
-            raise ClientError(f"{key}: {reason}; the records after it begin at offset {batches.end_offset}") from None
-        except RaftlogError as error:
-            raise unreadable(key, batches.offset, error) from None
+        yield from batches.checked(self._ends.get(key))
         self._current = None
         if key in self._ends and batches.offset >= self._ends[key]:
-            self._end(key)
+            self._ended.add(key)
 
     def _take(self, batches: Batches, records: Iterator[Consumed], count: int, selection: Selection) -> Generator[Consumed]:
         """Read at most `count` records, and yield the wanted ones.
@@ -276,11 +272,6 @@ class Reader:
             if self._member is not None and offset is not None and epoch is not None:
                 self._member.store(batches.key, offset + 1, epoch)
 
-    def _end(self, key: TopicPartition) -> None:
-        """Stop reading a partition: it has been read up to its end."""
-        self._ended.add(key)
-        self._fetcher.drop(key)
-
 
 def push_newest(newest: list[Any], item: Any, count: int) -> None:
     """Add an item to a heap that keeps the `count` greatest."""
@@ -288,14 +279,3 @@ def push_newest(newest: list[Any], item: Any, count: int) -> None:
         heappush(newest, item)
     else:
         heappushpop(newest, item)
-
-
-def consumed(message: Message) -> Consumed:
-    from confluent_kafka import TIMESTAMP_NOT_AVAILABLE
-
-    kind, timestamp_ms = message.timestamp()
-    when = None if kind == TIMESTAMP_NOT_AVAILABLE else timestamp_ms
-    topic, partition, offset = message.topic(), message.partition(), message.offset()
-    assert topic is not None and partition is not None and offset is not None
-    headers: Any = message.headers() or []  # The type hints of confluent-kafka also allow other forms.
-    return Consumed(topic, partition, offset, when, message.key(), message.value(), headers)

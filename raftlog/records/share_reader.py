@@ -6,10 +6,9 @@ import time
 from collections.abc import Callable, Generator, Sequence
 from typing import Final
 
-from raftlog.client.errors import ClientError
 from raftlog.client.session import Session
 
-from .reader import POLL_S, Events, consumed
+from .reader import POLL_S, Events
 from .text import Consumed
 
 ACCEPT: Final = "accept"
@@ -23,60 +22,51 @@ class ShareReader:
     """A member of a share group. Call `close` at the end."""
 
     def __init__(self, session: Session, topics: Sequence[str], group: str, *, events: Events, decode: Callable[[Consumed], Consumed] | None) -> None:
-        self._session, self._topics, self._group, self._events, self._decode = session, topics, group, events, decode
-        self._consumer = session.share_consumer(**{"group.id": group, "share.acknowledgement.mode": "explicit"})
+        """Join the group. Raises Unreachable."""
+        from .share_fetcher import ShareFetcher  # It imports the whole protocol, which --help does not need.
+
+        self._session, self._group, self._events, self._decode = session, group, events, decode
+        self._fetcher = ShareFetcher(session, group, topics)
 
     def close(self) -> None:
         """Leave the group. Records that were not acknowledged go to other members."""
-        self._consumer.close()
+        self._fetcher.close()
 
     def records(self, *, answer: str, count: int | None = None, follow: bool = False, may_repeat: bool = True) -> Generator[Consumed]:
         """Yield records, and acknowledge them with `answer` after `Events.flush`. Without `follow`, end when no more come. Raises ClientError.
 
         Unless `may_repeat`, it ends after it has released one fetch: more rounds would use up the record's deliveries.
         """
-        from confluent_kafka import AcknowledgeType, KafkaError, KafkaException, Message
+        from .acquired import ACCEPTED, REJECTED, RELEASED
 
-        kind = {ACCEPT: AcknowledgeType.ACCEPT, RELEASE: AcknowledgeType.RELEASE, REJECT: AcknowledgeType.REJECT}[answer]
-        consumer, timeout_s = self._consumer, self._session.timeout_s
+        kind = {ACCEPT: ACCEPTED, RELEASE: RELEASED, REJECT: REJECTED}[answer]
         yielded = 0
         quiet_since_s, quiet_s_max = time.monotonic(), JOIN_S_MAX
-
-        def settle(messages: Sequence[Message], handled: int) -> bool:
-            """Return False if the broker no longer had the records locked for this member."""
-            self._events.flush()
-            for place, message in enumerate(messages):
-                consumer.acknowledge(message, kind if place < handled else AcknowledgeType.RELEASE)
-            errors = consumer.commit_sync(timeout_s).values()
-            return not any(error is not None and error.args[0].code() == KafkaError.INVALID_RECORD_STATE for error in errors)
-
-        try:
-            consumer.subscribe(list(self._topics))
-            while (count is None or yielded < count) and (follow or time.monotonic() - quiet_since_s < quiet_s_max):
-                self._events.polling()
-                messages = list(consumer.poll(POLL_S))
-                if not messages:
-                    continue
-                wanted = len(messages) if count is None else count - yielded
-                handled, polled_s = 0, time.monotonic()
-                try:
-                    for message in messages[:wanted]:
-                        if (error := message.error()) is not None:
-                            raise ClientError(f"{message.topic() or self._group}: {error.str()}")
-                        record = consumed(message)
+        while yielded != count and (follow or time.monotonic() - quiet_since_s < quiet_s_max):
+            self._events.polling()
+            if (delivery := self._fetcher.next(POLL_S)) is None:
+                continue
+            before, polled_s = yielded, time.monotonic()
+            try:
+                for part in delivery.parts.values():
+                    for record in part.records():
                         yield record if self._decode is None else self._decode(record)
-                        handled += 1
-                except GeneratorExit:  # The caller has stopped early.
-                    settle(messages, handled)
-                    raise
-                if not settle(messages, handled) and (busy_s := time.monotonic() - polled_s) >= LOCK_S_MIN:  # A new leader has no locks either.
-                    self._events.too_slow(
-                        f"group {self._group}: {len(messages)} records of one fetch took {busy_s:.0f} s, and their locks ran out, so they are "
-                        "delivered again. Raise the group's share.record.lock.duration.ms, or lower share.partition.max.record.locks"
-                    )
+                        part.handled(record)
+                        if (yielded := yielded + 1) == count:
+                            break
+                    if yielded == count:
+                        break
+            finally:  # Also if the caller has stopped early.
+                self._events.flush()
+                was_locked = self._fetcher.acknowledge(delivery, kind)
+            if problem := next((part.problem for part in delivery.parts.values() if part.problem), None):
+                raise problem
+            if not was_locked and (busy_s := time.monotonic() - polled_s) >= LOCK_S_MIN:  # A new leader has no locks either.
+                self._events.too_slow(
+                    f"group {self._group}: {yielded - before} records of one fetch took {busy_s:.0f} s, and their locks ran out, so they are "
+                    "delivered again. Raise the group's share.record.lock.duration.ms, or lower share.partition.max.record.locks"
+                )
+            if yielded > before:
                 if answer == RELEASE and not may_repeat:
                     return
-                yielded += handled
-                quiet_since_s, quiet_s_max = time.monotonic(), timeout_s
-        except KafkaException as error:
-            raise ClientError(f"group {self._group}: {error.args[0].str()}") from None
+                quiet_since_s, quiet_s_max = time.monotonic(), self._session.timeout_s

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from raftlog.errors import CorruptMessage, RaftlogError
-from raftlog.ids import TopicPartition
+from raftlog.client.errors import ClientError
+from raftlog.errors import CorruptMessage, MessageTooLarge, RaftlogError
+from raftlog.ids import NO_LEADER_EPOCH, TopicPartition
 from raftlog.protocol.batches import (
     COMPRESSION_MASK,
     CONTROL,
@@ -23,46 +24,78 @@ from raftlog.protocol.batches import (
 )
 from raftlog.protocol.compression import decompress_bounded
 
+from .old_formats import message_size_at, old_records
 from .text import Consumed, Headers
 
+BATCH_BYTES_MAX: Final = 100_000_000  # Of a compressed batch when it is unpacked. librdkafka has the same limit for zstd.
 SMALL: Final = tuple((byte >> 1) ^ -(byte & 1) for byte in range(0x80))  # The values of the varints of one byte.
 
 
-def last_batch_in(data: bytes) -> tuple[int, BatchHeader | None]:
-    """Return the size of all complete batches, and the header of the last one. Raises RaftlogError if the first one is not valid."""
+def complete_batches(data: bytes) -> tuple[int, int, int]:
+    """Return the size of all complete batches, the offset after them, and the last leader epoch. Raises RaftlogError if the first is not valid."""
     position, last, end = 0, None, len(data)
     try:
         while end - position > MAGIC_POSITION:
-            if data[position + MAGIC_POSITION] != MAGIC:
-                verify(data, position)
-            size_bytes = size_at(data, position)
+            if (magic := data[position + MAGIC_POSITION]) > MAGIC:
+                raise CorruptMessage(f"unknown message format v{magic}")
+            size_bytes = size_at(data, position) if magic == MAGIC else message_size_at(data, position)
             if position + size_bytes > end:
                 break
             last, position = position, position + size_bytes
     except RaftlogError:
         if last is None:
             raise
-    return position, None if last is None else parse_header(data, last)
+    if last is None:
+        return 0, 0, NO_LEADER_EPOCH
+    if data[last + MAGIC_POSITION] < MAGIC:
+        return position, int.from_bytes(data[last : last + 8]) + 1, NO_LEADER_EPOCH
+    header = parse_header(data, last)
+    return position, header.end_offset, header.leader_epoch
+
+
+def unreadable(key: TopicPartition, offset: int, error: RaftlogError) -> ClientError:
+    return ClientError(f"{key}: the batch at offset {offset} can't be read: {error}")
 
 
 class Batches:
-    """The records in some batches of a partition, from an offset on. Iterating raises RaftlogError, and MessageTooLarge beyond `size_bytes_max`.
+    """The records in some batches of a partition, from an offset on.
 
     `aborted` has the first offset and the producer id of each transaction to leave out.
     """
 
-    def __init__(self, key: TopicPartition, data: bytes, start: int, *, size_bytes_max: int, aborted: Sequence[tuple[int, int]] = ()) -> None:
+    def __init__(self, key: TopicPartition, data: bytes, start: int, *, aborted: Sequence[tuple[int, int]] = ()) -> None:
         self.key = key
         self.offset = start  # Where the current batch begins, or `start` if that is later.
         self.end_offset = start  # Where it ends.
         self.leader_epoch = -1  # That of the current batch.
-        self._data, self._size_bytes_max, self._aborted = data, size_bytes_max, aborted
+        self._data, self._aborted = data, aborted
 
-    def until(self, end: int | None = None) -> Iterator[Consumed]:
-        """Yield the records before `end`. Later batches are not unpacked. Afterwards, `offset` says where to continue."""
-        data, position, size_bytes = self._data, 0, last_batch_in(self._data)[0]
+    def checked(self, end: int | None = None) -> Iterator[Consumed]:
+        """As `until`, with the limit of `consume`. Raises ClientError."""
+        try:
+            yield from self.until(end, size_bytes_max=BATCH_BYTES_MAX)
+        except MessageTooLarge:
+            reason = f"the batch at offset {self.offset} has more than {BATCH_BYTES_MAX // 10**6} MB when it is unpacked"
+            raise ClientError(f"{self.key}: {reason}; the records after it begin at offset {self.end_offset}") from None
+        except RaftlogError as error:
+            raise unreadable(self.key, self.offset, error) from None
+
+    def until(self, end: int | None = None, *, size_bytes_max: int) -> Iterator[Consumed]:
+        """Yield the records before `end`. Later batches are not unpacked. Afterwards, `offset` says where to continue.
+
+        Raises RaftlogError, and MessageTooLarge if a compressed batch has more than `size_bytes_max` when it is unpacked.
+        """
+        data, position, size_bytes = self._data, 0, complete_batches(self._data)[0]
         waiting, aborting = sorted(self._aborted, reverse=True), set()
         while position < size_bytes:
+            if data[position + MAGIC_POSITION] < MAGIC:
+                message = memoryview(data)[position : (position := position + message_size_at(data, position))]
+                self.end_offset, self.leader_epoch = int.from_bytes(message[:8]) + 1, NO_LEADER_EPOCH
+                if self.end_offset > self.offset and (end is None or self.offset < end):
+                    wanted = range(self.offset, self.end_offset if end is None else end)
+                    yield from (each for each in old_records(message, self.key, size_bytes_max=size_bytes_max) if each.offset in wanted)
+                self.offset = max(self.offset, self.end_offset)
+                continue
             if end is not None and int.from_bytes(data[position : position + 8]) >= end:
                 self.offset = end
                 return
@@ -77,7 +110,7 @@ class Batches:
             elif self.end_offset > self.offset and not (attributes & TRANSACTIONAL and producer_id in aborting):
                 content = data[first:position]
                 if attributes & COMPRESSION_MASK:
-                    content = bytes(decompress_bounded(content, attributes & COMPRESSION_MASK, size_bytes_max=self._size_bytes_max))
+                    content = bytes(decompress_bounded(content, attributes & COMPRESSION_MASK, size_bytes_max=size_bytes_max))
                 yield from _records(content, header, self.key, self.offset, self.end_offset if end is None else end)
             self.offset = max(self.offset, self.end_offset)
 

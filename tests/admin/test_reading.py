@@ -1,57 +1,167 @@
-"""`Admin.consume` with highly compressed batches, and while leaders change."""
+"""`Admin.consume` with highly compressed batches, and while leaders, topics and groups change."""
 
 from __future__ import annotations
 
 import tracemalloc
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from itertools import islice
+from typing import Any
 
 import pytest
 from confluent_kafka import Producer
 
 from raftlog import Admin, ClientError, NotFound
-from raftlog.records import fetcher
+from raftlog.client.session import Session
+from raftlog.codes import ApiKey
+from raftlog.ids import TopicPartition
+from raftlog.records import fetcher, reader, unpacking
+from raftlog.records.reader import Events, Reader, Selection
+from raftlog.records.record import Record
 from raftlog.testing import Cluster
 
 LARGE_BYTES = 1_000_000
+FROM_START = {"share.auto.offset.reset": "earliest"}
 
 
-@pytest.mark.parametrize("group", [None, "readers"])
-def test_one_batch_is_unpacked_at_a_time(group: str | None, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(fetcher, "BATCH_BYTES_MAX", 2 * LARGE_BYTES)
-    with Cluster(1) as cluster, Admin(cluster.bootstrap_servers, timeout_s=30) as admin:
-        cluster.create_topic("packed")
-        settings = {"compression.type": "zstd", "message.max.bytes": 10 * LARGE_BYTES, "batch.num.messages": 1}
-        producer = Producer({"bootstrap.servers": cluster.bootstrap_servers, **settings})
-        sizes = [1] * 3 + [LARGE_BYTES] * 40
-        for size in (*sizes, 3 * LARGE_BYTES):
-            producer.produce("packed", bytes(size))
-        assert producer.flush(30) == 0
-        records = admin.consume("packed", group=group)
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[Cluster]:
+    with Cluster(1) as started:
+        yield started
+
+
+@pytest.fixture
+def admin(cluster: Cluster) -> Iterator[Admin]:
+    with Admin(cluster.bootstrap_servers, timeout_s=30) as opened:
+        yield opened
+
+
+def values(records: Iterator[Any], count: int | None = None) -> list[bytes]:
+    return [record.value for record in islice(records, count)]
+
+
+@pytest.mark.parametrize("kind", ["alone", "group", "share_group"])
+def test_one_batch_is_unpacked_at_a_time(kind: str, cluster: Cluster, admin: Admin, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(unpacking, "BATCH_BYTES_MAX", 2 * LARGE_BYTES)
+    cluster.create_topic(kind)
+    options: dict[str, Any] = {} if kind == "alone" else {kind: kind}
+    if kind == "share_group":
+        admin.alter_configs("group", kind, configs=FROM_START)
+    settings = {"compression.type": "zstd", "message.max.bytes": 10 * LARGE_BYTES, "batch.num.messages": 1}
+    producer = Producer({"bootstrap.servers": cluster.bootstrap_servers, **settings})
+    sizes = [1] * 3 + [LARGE_BYTES] * 20
+    for size in (*sizes, 3 * LARGE_BYTES):
+        producer.produce(kind, bytes(size))
+    assert producer.flush(30) == 0
+    records = admin.consume(kind, **options)
+    next(records)
+    tracemalloc.start()
+    try:
+        assert [len(record.value or b"") for record in islice(records, len(sizes) - 1)] == sizes[1:]
+        assert tracemalloc.get_traced_memory()[1] < 10 * LARGE_BYTES
+    finally:
+        tracemalloc.stop()
+    with pytest.raises(ClientError, match=rf"{kind}-0: the batch at offset 23 has more than 2 MB .* begin at offset 24"):
         next(records)
-        tracemalloc.start()
-        try:
-            assert [len(record.value or b"") for record in islice(records, len(sizes) - 1)] == sizes[1:]
-            assert tracemalloc.get_traced_memory()[1] < 10 * LARGE_BYTES
-        finally:
-            tracemalloc.stop()
-        with pytest.raises(ClientError, match=r"packed-0: the batch at offset 43 has more than 2 MB .* begin at offset 44"):
-            next(records)
-        assert group is None or cluster.committed(group) == {("packed", 0): 43}
+    assert kind != "group" or cluster.committed(kind) == {(kind, 0): 23}
 
 
-def test_a_reader_follows_the_leader_without_its_bootstrap_server(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(fetcher, "DOUBT_S", 0.3)
+def test_a_rejected_record_is_not_delivered_again(cluster: Cluster, admin: Admin) -> None:
+    cluster.create_topic("jobs")
+    admin.alter_configs("group", "rejecting", configs=FROM_START)
+    admin.produce("jobs", list("abcd"), transactional_id="jobs", transaction_size=1)
+    assert values(admin.consume("jobs", share_group="rejecting", acknowledge="reject", count=2)) == [b"a", b"b"]
+    assert values(admin.consume("jobs", share_group="rejecting", count=2)) == [b"c", b"d"]
+
+
+def test_a_member_of_a_share_group_joins_and_fetches_again_after_errors(cluster: Cluster, admin: Admin) -> None:
+    cluster.create_topic("shaky")
+    admin.alter_configs("group", "shaky", configs=FROM_START)
+    admin.produce("shaky", list("ab"))
+    with cluster.disconnect("ShareGroupHeartbeat", times=1), cluster.disconnect("ShareFetch", times=1):
+        assert values(admin.consume("shaky", share_group="shaky", count=2)) == [b"a", b"b"]
+    assert not admin.describe_group("shaky").members
+
+
+def test_an_idle_reader_names_no_partition_in_its_fetches(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(fetcher, "FETCH_WAIT_MS", 20)
+    cluster.create_topic("idle", partitions=3)
+    before = max((each.sent for each in cluster.transcript().exchanges), default=-1)
+
+    def fetches() -> list[Any]:
+        return [each.decoded_request() for each in cluster.transcript().exchanges if each.api_key == ApiKey.FETCH and each.sent > before]
+
+    idle = fetcher.Fetcher(Session(cluster.bootstrap_servers), ["idle"], is_committed=False, on_outage=lambda: None)
+    keys = [TopicPartition("idle", number) for number in range(3)]
+    with closing(idle):
+        idle.assign(dict.fromkeys(keys, (0, -1)), {})
+        assert {idle.next(30) for _ in keys} == {fetcher.End(key, 0) for key in keys}
+        while len(fetches()) < 4:
+            assert idle.next(0.02) is None
+    assert not fetches()[-1].topics
+
+
+@pytest.mark.parametrize("group", [None, "followers"])
+def test_a_reader_follows_a_topic_that_is_created_again(group: str | None, cluster: Cluster, admin: Admin) -> None:
+    topic, gaps = f"again-{group}", []
+
+    class Continuing(Events):
+        def gap(self, problem: str) -> None:
+            gaps.append(problem)
+
+    cluster.create_topic(topic)
+    admin.produce(topic, list("ab"))
+    following = Reader(Session(cluster.bootstrap_servers), [topic], events=Continuing(), group=group)
+    with closing(following), closing(following.records(Selection(follow=True))) as records:
+        if group is None:
+            following.assign({TopicPartition(topic, 0): 0}, {})
+        else:
+            following.subscribe()
+        assert values(records, 2) == [b"a", b"b"]
+        admin.delete_topic(topic)
+        cluster.create_topic(topic)
+        admin.produce(topic, list("cde"))
+        assert values(records, 3) == [b"c", b"d", b"e"]
+    assert gaps == ([] if group else [f"{topic}-0: the topic was deleted and created again"])
+
+
+def test_only_a_reader_that_follows_outlasts_a_deleted_topic(cluster: Cluster, admin: Admin, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(reader, "MISSING_S_MAX", 0.1)
+    for topic in ("deleted", "kept"):
+        cluster.create_topic(topic)
+    admin.produce("deleted", ["a"])
+    ending, following = admin.consume("deleted"), admin.consume(["deleted", "kept"], follow=True)
+    admin.delete_topic("deleted")
+    with pytest.raises(NotFound, match="deleted: the topic was deleted"):
+        next(ending)
+    admin.produce("kept", ["b"])
+    with closing(following):
+        assert values(following, 1) == [b"b"]
+
+
+@pytest.mark.long
+def test_members_lose_no_record_in_a_rebalance(cluster: Cluster, admin: Admin) -> None:
+    cluster.create_topic("shared", partitions=2)
+    admin.produce("shared", [Record(str(number), partition=number % 2) for number in range(100)])
+    first = admin.consume("shared", group="two")
+    seen = values(first, 10)
+    with ThreadPoolExecutor(1) as thread:
+        second = thread.submit(lambda: values(admin.consume("shared", group="two")))
+        cluster.wait_until(lambda: second.done() or len(admin.describe_group("two").members) == 2)
+        seen += values(first) + second.result()
+    seen += values(admin.consume("shared", group="two"))
+    assert set(map(int, seen)) == set(range(100))
+
+
+def test_a_reader_follows_the_leader_without_its_bootstrap_server() -> None:
     with Cluster(3) as cluster, Admin(cluster.bootstrap_servers, timeout_s=30) as admin:
         cluster.create_topic("moving")
         leader = cluster.leader_of("moving")
         (server,) = (one for one in cluster.bootstrap_servers.split(",") if cluster.node_at(int(one.rpartition(":")[2])) == leader)
         admin.produce("moving", ["0"])
-        with Admin(server, timeout_s=30) as reader:
-            records = reader.consume("moving", follow=True)
+        with Admin(server, timeout_s=30) as other, closing(other.consume("moving", follow=True)) as records:
             assert next(records).value == b"0"
             cluster.stop(leader)
             admin.produce("moving", ["1"])
             assert next(records).value == b"1"
-            admin.delete_topic("moving")
-            with pytest.raises(NotFound, match="moving"):
-                next(records)

@@ -8,7 +8,6 @@ import json
 import os
 import signal
 import threading
-import time
 from collections.abc import Iterator
 from contextlib import closing
 from dataclasses import replace
@@ -134,7 +133,7 @@ def test_a_loop_that_outlasts_its_locks_gets_an_error() -> None:
         admin.produce("slow", ["job"])
         with pytest.raises(ClientError, match="their locks ran out"):
             for _ in admin.consume("slow", share_group="slow"):
-                time.sleep(3)
+                cluster.wait_until(lambda: not cluster.records_in_flight("slow"))
 
 
 def test_a_filter_does_not_skip_what_it_can_not_read(admin: Admin) -> None:

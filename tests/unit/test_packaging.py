@@ -43,7 +43,7 @@ def test_a_missing_package_is_named_with_the_way_to_install_it(monkeypatch: pyte
         import confluent_kafka  # noqa: F401
 
 
-@pytest.mark.parametrize("client", ["producer", "consumer", "share_consumer"])
+@pytest.mark.parametrize("client", ["producer", "consumer"])
 def test_a_client_says_that_confluent_kafka_is_missing(client: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "confluent_kafka", None)
     with pytest.raises(ConfigError, match=r"^(sending|reading) records needs the package confluent-kafka; install it with: "):

@@ -36,8 +36,8 @@ def test_records_are_unpacked_as_the_protocol_reads_them() -> None:
     records = [Record(0, time_ms, key, value) for time_ms in (5000, 0, 2**40) for key in contents for value in contents]
     records += [Record(0, 1, None, b"v", (("é", None), ("a", b"b")))] * 8200
     data = encode_batch(records, base_offset=5) + encode_batch(records[:2], base_offset=9000, log_append_time_ms=9, compression=Compression.GZIP)
-    batches = Batches(PARTITION, data + data[:100], 6, size_bytes_max=100)
-    assert [(*each[2:6], tuple(each.headers)) for each in batches.until()] == decode_records(data)[1:]
+    batches = Batches(PARTITION, data + data[:100], 6)
+    assert [(*each[2:6], tuple(each.headers)) for each in batches.checked()] == decode_records(data)[1:]
     assert batches.offset == 9002
 
 
@@ -47,4 +47,9 @@ def test_aborted_transactions_are_left_out() -> None:
         encode_batch([Record(0, 7, None, value)], base_offset=offset, producer_id=producer, transactional=True, control=value is None)
         for offset, (producer, value) in enumerate(steps)
     )
-    assert [each.value for each in Batches(PARTITION, data, 0, size_bytes_max=9, aborted=[(2, 1)]).until()] == [b"committed", b"other", b"next"]
+    assert [each.value for each in Batches(PARTITION, data, 0, aborted=[(2, 1)]).checked()] == [b"committed", b"other", b"next"]
+
+
+def test_the_console_shows_no_time_for_a_timestamp_of_minus_one(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(fetching, "fetch", lambda *_, **__: {PARTITION: encode_batch([Record(0, -1, None, b"v")])})
+    assert [record.timestamp_ms for record in fetching.read_windows(BROKERS, {PARTITION: (0, 1)})] == [None]

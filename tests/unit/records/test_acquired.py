@@ -1,0 +1,32 @@
+"""What a member of a share group acknowledges."""
+
+from __future__ import annotations
+
+from itertools import islice
+
+import pytest
+
+from raftlog.ids import TopicPartition
+from raftlog.protocol.batches import Compression, Record, encode_batch
+from raftlog.records import unpacking
+from raftlog.records.acquired import GAP, REJECTED, RELEASED, Acquired
+
+
+def batch(offset: int, count: int, size_bytes: int = 1) -> bytes:
+    return encode_batch([Record(0, 7, None, bytes(size_bytes))] * count, base_offset=offset, compression=Compression.GZIP)
+
+
+@pytest.mark.parametrize(
+    ("count", "expected"),
+    [
+        (1, [(1, 1, REJECTED), (2, 2, RELEASED), (4, 11, RELEASED)]),
+        (9, [(1, 2, REJECTED), (4, 4, REJECTED), (5, 6, RELEASED), (7, 7, GAP), (8, 9, REJECTED), (10, 11, GAP)]),
+    ],
+)
+def test_only_handled_records_get_the_answer(count: int, expected: list[tuple[int, int, int]], monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(unpacking, "BATCH_BYTES_MAX", 1000)
+    acquired = Acquired(TopicPartition("t", 0), batch(0, 5) + batch(5, 2, 1000) + batch(8, 2) + batch(12, 1), [(1, 3), (4, 12)])
+    for record in islice(acquired.records(), count):
+        acquired.handled(record)
+    assert [(each["first_offset"], each["last_offset"], *each["acknowledge_types"]) for each in acquired.acknowledgements(REJECTED)] == expected
+    assert ("offset 5 has more than" in str(acquired.problem)) is (count > 1)

@@ -1,0 +1,103 @@
+"""A reader's choice between metadata of different ages, and what it does with the answers of leaders."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace as Fields
+from typing import Any
+from uuid import UUID
+
+import pytest
+
+from raftlog.codes import ApiKey, Code
+from raftlog.ids import NO_UUID, TopicPartition
+from raftlog.records import fetcher, leaders
+from raftlog.records.fetcher import Fetcher, Recreated
+from raftlog.records.links import Request
+
+KEY = TopicPartition("t", 0)
+OLD, NEW = UUID(int=1), UUID(int=2)
+SESSION: Any = Fields(servers=[], reach=lambda: ("broker", 1))
+
+
+class Script:
+    """Stands in for the links of a fetcher that is at offset 10, after a batch of `epoch`."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch, *, epoch: int = -1) -> None:
+        self._open: list[Request] = []
+        self._answers: list[tuple[Request, Any]] = []
+        self.send = self._open.append
+        monkeypatch.setattr(fetcher, "Links", lambda _session: self)
+        monkeypatch.setattr(leaders, "RETRY_PAUSE_S", 0)
+        self.fetcher = Fetcher(SESSION, ["t"], is_committed=False, on_outage=lambda: None)
+        self.fetcher.assign({KEY: (10, epoch)}, {})
+        self.fetcher.next(0)
+
+    def receive(self, _wait_s: float) -> tuple[Request, Any] | None:
+        return self._answers.pop() if self._answers else None
+
+    def fetches(self) -> list[tuple[int, int, int]]:
+        """Return the broker, its leader epoch and the offset of each open Fetch."""
+        asked = ((each.address[1], each.fields["topics"][0]["partitions"][0]) for each in self._open if each.api_key == ApiKey.FETCH)
+        return [(broker, item["current_leader_epoch"], item["fetch_offset"]) for broker, item in asked]
+
+    def metadata(self, *, leader: int, epoch: int, topic_id: UUID = OLD) -> object:
+        topic = Fields(name="t", topic_id=topic_id, error_code=0, partitions=[Fields(partition_index=0, leader_id=leader, leader_epoch=epoch)])
+        return self._answer(ApiKey.METADATA, Fields(brokers=[Fields(node_id=port, host="broker", port=port) for port in (1, 2)], topics=[topic]))
+
+    def fetched(self, code: int = 0, *, top_code: int = 0) -> object:
+        item = Fields(partition_index=0, error_code=code, diverging_epoch=None, records=b"", high_watermark=11)
+        return self._answer(ApiKey.FETCH, Fields(error_code=top_code, session_id=0, responses=[Fields(topic="t", partitions=[item])]))
+
+    def _answer(self, api_key: int, answer: Any) -> object:
+        request = next(each for each in self._open if each.api_key == api_key)
+        self._open.remove(request)
+        self._answers.append((request, answer))
+        return self.fetcher.next(0)
+
+
+def test_a_deposed_leader_is_not_asked(monkeypatch: pytest.MonkeyPatch) -> None:
+    script = Script(monkeypatch)
+    script.metadata(leader=2, epoch=5)
+    script.fetched(Code.NOT_LEADER_OR_FOLLOWER)
+    script.metadata(leader=1, epoch=4)
+    assert script.fetches() == []
+    script.metadata(leader=1, epoch=6)
+    assert script.fetches() == [(1, 6, 10)]
+
+
+def test_a_deposed_leader_does_not_reset_the_offset_of_a_group(monkeypatch: pytest.MonkeyPatch) -> None:
+    script = Script(monkeypatch, epoch=5)
+    script.metadata(leader=1, epoch=4)
+    assert script.fetched(Code.OFFSET_OUT_OF_RANGE) is None
+    script.metadata(leader=2, epoch=5)
+    assert script.fetches() == [(2, 5, 10)]
+
+
+def test_the_epochs_and_offsets_of_a_deleted_topic_do_not_count(monkeypatch: pytest.MonkeyPatch) -> None:
+    script = Script(monkeypatch)
+    script.metadata(leader=1, epoch=5)
+    script.fetched()
+    script.fetched(Code.UNKNOWN_TOPIC_ID)
+    assert script.metadata(leader=2, epoch=0, topic_id=NEW) == Recreated(KEY, 10)
+    script.fetcher.seek(KEY, 0)
+    script.fetcher.next(0)
+    script.fetched(Code.UNKNOWN_TOPIC_ID)
+    script.metadata(leader=1, epoch=5)
+    assert script.fetches() == []
+    script.metadata(leader=2, epoch=0, topic_id=NEW)
+    assert script.fetches() == [(2, 0, 0)]
+
+
+def test_epochs_are_not_used_without_topic_ids(monkeypatch: pytest.MonkeyPatch) -> None:
+    script = Script(monkeypatch)
+    script.metadata(leader=1, epoch=5, topic_id=NO_UUID)
+    script.fetched(Code.UNKNOWN_TOPIC_OR_PARTITION)
+    script.metadata(leader=2, epoch=0, topic_id=NO_UUID)
+    assert script.fetches() == [(2, -1, 10)]
+
+
+def test_a_lost_session_is_opened_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    script = Script(monkeypatch)
+    script.metadata(leader=1, epoch=5)
+    assert script.fetched(top_code=Code.FETCH_SESSION_ID_NOT_FOUND) is None
+    assert script.fetches() == [(1, 5, 10)]
