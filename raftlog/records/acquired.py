@@ -51,7 +51,7 @@ class Acquired:
                     if record.offset >= ranges[self._index][0]:
                         yield record
             except ClientError as error:
-                self.problem = self.problem or error
+                self.problem = self.problem or ClientError(*error.args)  # The traceback would keep the unpacked bytes.
                 if batches.end_offset <= batches.offset:  # Its end is not known.
                     return
                 for (first, end), runs in zip(ranges, self._runs, strict=True):
