@@ -59,7 +59,7 @@ class Produced:
 
 
 class RecordAdmin(Connected):
-    """Writes and reads records. These methods need the package confluent-kafka."""
+    """Writes and reads records. Writing, and reading in a consumer group, need the package confluent-kafka."""
 
     _embedded: EmbeddedRegistry | None = None
 
