@@ -59,7 +59,7 @@ class Produced:
 
 
 class RecordAdmin(Connected):
-    """Writes and reads records. These methods need the package confluent-kafka."""
+    """Writes and reads records. Writing, and reading in a consumer group, need the package confluent-kafka."""
 
     _embedded: EmbeddedRegistry | None = None
 
@@ -178,7 +178,8 @@ class RecordAdmin(Connected):
         have a schema are converted to JSON.
 
         Raises NotFound at once. The iterator raises ClientError if records can't be decoded, and Unreachable if none arrives for 30 s before
-        the end. Without a group, it also raises ClientError if records are deleted before it has read them.
+        the end. Without a group, it also raises ClientError if records are deleted before it has read them, or their topic is
+        created again. A compressed batch may have 100 MB when it is unpacked; a larger one raises ClientError.
         """
         places = {"partitions": partitions, "offset": offset, "since": since, "until": until, "tail": tail}
         conditions = names_of(where, "condition")
@@ -343,7 +344,7 @@ def _read(
     session: Session, topics: Sequence[str], wanted: Range, selection: Selection, isolation: str, decode: Decode, *, group: str | None, is_tail: bool
 ) -> Generator[Record, None, None]:
     with _as_client_errors():
-        reader = Reader(session, topics, events=Events(), group=group, isolation=isolation, decode=decode, is_careful=wanted.is_careful)
+        reader = Reader(session, topics, events=Events(), group=group, isolation=isolation, decode=decode)
     with closing(reader):
         if group is not None:
             yield from _read_as_member(reader, group, selection)

@@ -1,0 +1,232 @@
+"""Fetches the batches of partitions from their leaders, and follows the leaders when they change.
+
+librdkafka is not used for this, because it unpacks a whole answer at once, without a limit.
+"""
+
+from __future__ import annotations
+
+import time
+from collections import defaultdict, deque
+from collections.abc import Callable, Collection, Mapping
+from itertools import groupby
+from typing import Any, Final, NamedTuple, TypeAlias
+
+from raftlog.client.errors import Refused
+from raftlog.client.lookups import BY_NAME_VERSION_MAX, FETCH_WAIT_MS
+from raftlog.client.session import RETRY_PAUSE_S, Session
+from raftlog.client.wire import error_of
+from raftlog.codes import ApiKey, Code
+from raftlog.errors import RaftlogError
+from raftlog.ids import NO_LEADER_EPOCH, NO_NODE, NO_UUID, TopicPartition
+
+from .fetch_session import FetchSession, Position, Wanted
+from .fetching import ANSWER_BYTES_MAX
+from .leaders import DOUBT_S, PASSING_CODES, SLOW_S, Leader, Leaders
+from .links import Address, Links, Request
+from .unpacking import Batches, complete_batches, unreadable
+
+ANSWERS_BYTES_MAX: Final = 64 * 1024 * 1024  # Of all brokers together.
+SESSION_CODES: Final = frozenset({Code.FETCH_SESSION_ID_NOT_FOUND, Code.INVALID_FETCH_SESSION_EPOCH, Code.FETCH_SESSION_TOPIC_ID_ERROR})
+
+
+class End(NamedTuple):
+    """The partition has no records from this offset on, at the moment."""
+
+    key: TopicPartition
+    offset: int
+
+
+class Lost(NamedTuple):
+    """The next record of a partition is gone, and it is no longer fetched. `end` is where the log was cut off, if that is known."""
+
+    key: TopicPartition
+    end: int | None = None
+
+
+class Recreated(NamedTuple):
+    """The topic of a partition was deleted and created again. The partition is no longer fetched. `offset` was the position in the old topic."""
+
+    key: TopicPartition
+    offset: int
+
+
+Fetched: TypeAlias = Batches | End | Lost | Recreated
+
+
+class Fetcher:
+    """Has at most one Fetch on the way to each broker, also while the caller handles the last answer. Call `close` at the end."""
+
+    def __init__(self, session: Session, topics: Collection[str], *, is_committed: bool, on_outage: Callable[[], None]) -> None:
+        """Raises Unreachable if no bootstrap server accepts a connection."""
+        self._links = Links(session)
+        self._leaders = Leaders(session, self._links, topics, on_outage=on_outage)
+        self._is_committed = is_committed
+        self._positions: dict[TopicPartition, Position] = {}  # Partitions that got records move to the end, so that all get their turn.
+        self._ends: Mapping[TopicPartition, int] = {}
+        self._assigned_s = 0.0
+        self._plan: dict[Address, Wanted] | None = None  # What to fetch from each broker. None after a change.
+        self._is_searching = False  # True if the plan lacks a partition, because its leader is not known.
+        self._hurried: set[Address] = set()  # The brokers of the plan that have a new position. They must answer at once.
+        self._sessions: dict[Address, FetchSession] = defaultdict(FetchSession)
+        self._fetching: dict[Address, float] = {}  # When each open Fetch or ListOffsets was sent.
+        self._ready: deque[Fetched] = deque()
+
+    def close(self) -> None:
+        self._links.close()
+
+    def assign(self, starts: Mapping[TopicPartition, tuple[int, int]], ends: Mapping[TopicPartition, int]) -> None:
+        """Fetch these partitions, up to `ends` in those that have one. A start is an offset, and the leader epoch of the record before it."""
+        self._positions = {key: Position(*start) for key, start in starts.items() if key not in ends or start[0] < ends[key]}
+        self._ends, self._assigned_s, self._plan = ends, time.monotonic(), None
+        self._ready.clear()
+        for session in self._sessions.values():
+            session.restart()
+
+    def seek(self, key: TopicPartition, offset: int) -> None:
+        """Fetch a partition again after it was Lost or Recreated."""
+        self._move(key, Position(offset))
+
+    def next(self, wait_s: float) -> Fetched | None:
+        """Return what was fetched next, or None if nothing arrives in time. Raises ClientError."""
+        deadline_s = time.monotonic() + wait_s
+        while not self._ready:
+            self._send()
+            left_s = deadline_s - time.monotonic()
+            if not self._ready and (received := self._links.receive(max(0, min(left_s, RETRY_PAUSE_S)))) is not None:
+                self._receive(*received)
+                self._send()
+            if left_s <= 0:
+                break
+        return self._ready.popleft() if self._ready else None
+
+    @property
+    def missing_topics(self) -> Collection[str]:
+        """The topics that are still to be fetched, but do not exist according to the last metadata."""
+        missing = self._leaders.missing
+        return missing and {key.topic for key in self._positions if key.topic in missing and key not in self._leaders.current}
+
+    def _move(self, key: TopicPartition, position: Position | None) -> None:
+        self._positions.pop(key, None)
+        if position is not None:
+            self._positions[key] = position
+        self._plan = None
+
+    def _make_plan(self) -> dict[Address, Wanted]:
+        plan: dict[Address, dict[TopicPartition, tuple[Leader, Position]]] = defaultdict(dict)
+        self._is_searching, self._hurried = False, set()
+        for key, position in list(self._positions.items()):
+            if (leader := self._leaders.current.get(key)) is None:
+                self._is_searching = True
+            elif position.topic_id != leader.topic_id and NO_UUID not in (position.topic_id, leader.topic_id):
+                self._move(key, None)
+                self._ready.append(Recreated(key, position.offset))
+            else:
+                plan[leader.address][key] = leader, position
+                if position.is_new:
+                    self._hurried.add(leader.address)
+        return dict(plan)
+
+    def _send(self) -> None:
+        now_s = time.monotonic()
+        if self._plan is None:
+            self._plan = self._make_plan()
+        for address, wanted in self._plan.items():
+            if address not in self._fetching:
+                self._fetching[address] = now_s
+                self._links.send(self._request(address, wanted, ANSWERS_BYTES_MAX // len(self._plan)))
+        if self._positions:
+            is_slow = any(now_s - self._fetching[address] > SLOW_S for address in self._plan)
+            self._leaders.refresh(is_searching=self._is_searching, is_slow=is_slow)
+
+    def _request(self, address: Address, wanted: Wanted, size_bytes: int) -> Request:
+        """Return a Fetch for the partitions, or first a ListOffsets for those that need one."""
+        fields: dict[str, Any] = {"replica_id": NO_NODE, "isolation_level": int(self._is_committed)}
+        is_hurried = address in self._hurried
+        if is_hurried and (unknown := [key for key, (_, position) in wanted.items() if position.offset < 0]):
+            asked = {key: {"current_leader_epoch": wanted[key][0].epoch, "timestamp": wanted[key][1].offset} for key in unknown}
+            fields["topics"] = [
+                {"name": topic, "partitions": [{"partition_index": key.partition, **asked[key]} for key in keys]}
+                for topic, keys in groupby(sorted(unknown), lambda key: key.topic)
+            ]
+            return Request(address, ApiKey.LIST_OFFSETS, fields | {"timeout": 0}, wanted)
+        fields |= {"max_wait": 0 if is_hurried else FETCH_WAIT_MS, "min_bytes": 1, "max_bytes": min(size_bytes, ANSWER_BYTES_MAX)}
+        fields |= self._sessions[address].fields(wanted)
+        has_ids = all(topic["topic_id"] != NO_UUID for topic in fields["topics"]) and self._leaders.names
+        return Request(address, ApiKey.FETCH, fields, wanted, None if has_ids else BY_NAME_VERSION_MAX)
+
+    def _receive(self, request: Request, answer: Any) -> None:
+        if request.api_key == ApiKey.METADATA:
+            self._leaders.accept(request, answer)
+            self._plan = None
+            return
+        del self._fetching[request.address]
+        wanted, session, is_fetch = request.subject, self._sessions[request.address], request.api_key == ApiKey.FETCH
+        code = 0 if not is_fetch or isinstance(answer, Exception) else answer.error_code
+        if code in SESSION_CODES:
+            session.restart()
+        elif not self._leaders.accept(request, error_of(code) or answer):
+            session.restart()
+            self._plan = None
+        elif not is_fetch:
+            for topic in answer.topics:
+                self._read(topic.name, topic.partitions, wanted, self._found)
+        else:
+            session.answered(answer.session_id)
+            for topic in answer.responses:
+                self._read(topic.topic or self._leaders.names.get(topic.topic_id, ""), topic.partitions, wanted, self._advance)
+
+    def _read(self, topic: str, items: Any, wanted: Wanted, take: Callable[[TopicPartition, Position, Any], None]) -> None:
+        for item in items:
+            key = TopicPartition(topic, item.partition_index)
+            if key not in wanted:
+                continue
+            leader, position = wanted[key]
+            if position is not self._positions.get(key) or leader != self._leaders.current.get(key):
+                self._sessions[leader.address].restart()  # The answer is outdated. A new session repeats what still matters.
+            elif item.error_code:
+                self._refused(key, leader, position, item.error_code)
+            else:
+                if position.topic_id != leader.topic_id:
+                    self._move(key, position := position._replace(topic_id=leader.topic_id))
+                take(key, position, item)
+
+    def _refused(self, key: TopicPartition, leader: Leader, position: Position, code: int) -> None:
+        if code not in PASSING_CODES and code != Code.OFFSET_OUT_OF_RANGE:
+            raise Refused(code, f"{key.topic}: {error_of(code)}")
+        # A group has read from a later leader than this one. If no broker knows a later one, its offsets are from another cluster.
+        seems_deposed = NO_LEADER_EPOCH < leader.epoch < position.epoch and time.monotonic() - self._assigned_s < DOUBT_S
+        if code in PASSING_CODES or seems_deposed:
+            self._leaders.forget(key)
+            self._plan = None
+        elif position.epoch != NO_LEADER_EPOCH:  # The leader may only have forgotten the epoch.
+            self._move(key, position._replace(epoch=NO_LEADER_EPOCH))
+        else:
+            self._move(key, None)
+            self._ready.append(Lost(key))
+
+    def _found(self, key: TopicPartition, position: Position, item: Any) -> None:
+        self._move(key, position._replace(offset=item.offset))
+
+    def _advance(self, key: TopicPartition, position: Position, item: Any) -> None:
+        diverging = item.diverging_epoch
+        if diverging is not None and diverging.end_offset >= 0:
+            if diverging.end_offset < position.offset:
+                self._move(key, None)
+                self._ready.append(Lost(key, diverging.end_offset))
+            else:
+                self._move(key, position._replace(epoch=NO_LEADER_EPOCH, is_new=True))
+            return
+        data = bytes(item.records or b"")
+        try:
+            size_bytes, end_offset, epoch = complete_batches(data)
+        except RaftlogError as error:
+            raise unreadable(key, position.offset, error) from None
+        if size_bytes:
+            aborted = [(each.first_offset, each.producer_id) for each in item.aborted_transactions or ()] if self._is_committed else []
+            self._ready.append(Batches(key, data[:size_bytes], position.offset, aborted=aborted))
+            position = Position(max(position.offset, end_offset), epoch, position.topic_id, is_new=False)
+            self._move(key, None if key in self._ends and position.offset >= self._ends[key] else position)
+        elif position.is_new:
+            self._move(key, position._replace(is_new=False))
+        if position.offset >= (item.last_stable_offset if self._is_committed else item.high_watermark):
+            self._ready.append(End(key, position.offset))
