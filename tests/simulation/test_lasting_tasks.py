@@ -5,10 +5,12 @@ from __future__ import annotations
 import asyncio
 import random
 from collections import Counter
+from pathlib import Path
 from typing import Any
 
 import pytest
 
+import raftlog
 from raftlog.background import lasting
 from raftlog.testing.simulation import virtual_time
 from tests.simulation.cluster.clients import Admin
@@ -17,6 +19,7 @@ from tests.simulation.cluster.history import Recorder
 
 pytestmark = pytest.mark.usefixtures("quiet")
 
+PACKAGE = Path(raftlog.__file__).parent
 STEADY_S = 30  # After this time, an idle cluster only has the tasks that it always has.
 
 
@@ -25,7 +28,7 @@ def tasks_of_nodes() -> list[asyncio.Task[Any]]:
     found = []
     for task in asyncio.all_tasks():
         path = getattr(task.get_coro(), "cr_code", None) and task.get_coro().cr_code.co_filename  # type: ignore[union-attr]
-        if path and "/raftlog/" in path and "/raftlog/testing/" not in path and "/raftlog/quorum/" not in path:
+        if path and path.startswith(f"{PACKAGE}/") and not path.startswith((f"{PACKAGE}/testing/", f"{PACKAGE}/quorum/")):
             found.append(task)
     return found
 
