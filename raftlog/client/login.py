@@ -49,10 +49,9 @@ class ClientLogin:
         self.context: ssl.SSLContext | None = tls_context(self._settings, is_server=False) if self.protocol.has_tls else None
         self._sasl = _sasl_client(self._settings, properties) if self.protocol.has_sasl else None
 
-    async def log_in(self, ask: Ask) -> None:
-        """Log in with requests that `ask` sends. Raises LoginFailed."""
-        if self._sasl is not None:
-            await self._sasl.log_in(ask)
+    async def log_in(self, ask: Ask) -> int:
+        """Log in with requests that `ask` sends. Return the lifetime of the session in ms, or 0. Raises LoginFailed."""
+        return 0 if self._sasl is None else await self._sasl.log_in(ask)
 
     def for_peers(self) -> Login:
         """Return the same login for a `PeerConnection`."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import itertools
+import math
 import socket
 import ssl
 import struct
@@ -23,6 +24,7 @@ if TYPE_CHECKING:
     from .login import ClientLogin
 
 API_VERSIONS_VERSION: Final = 3
+RENEWAL_SHARE: Final = 0.7  # Of the lifetime of a session. The last request before the renewal must also end in time.
 RESPONSE_BYTES_MAX: Final = 100 * 1024 * 1024
 ALLOW: Final = "an administrator can allow it with `raftlog acls allow`"
 MEANINGS: Final[Mapping[int, str]] = {  # Where Kafka's name of an error does not help.
@@ -55,7 +57,8 @@ class WireClient:
         self._is_broken = False  # True after a failed or interrupted request, whose response may still arrive.
         self._lock = threading.Lock()
         self._correlation_ids = itertools.count(1)
-        self._is_logged_in = login is not None
+        self._login = login
+        self._renewal_s = math.inf  # When the login must be renewed.
         self._config_argument = config_argument
         self._versions: dict[int, tuple[int, int]] = {}
         try:
@@ -65,6 +68,11 @@ class WireClient:
                 self._log_in(login, host)
         except OSError as error:
             raise self._gone(error) from None
+
+    def renew_login(self) -> None:
+        """Log in again if the session ends soon (KIP-368). No other thread may use the connection meanwhile."""
+        if self._login is not None and time.monotonic() >= self._renewal_s:
+            self._log_in(self._login, self.server[0])
 
     def _log_in(self, login: ClientLogin, host: str) -> None:
         import asyncio
@@ -76,11 +84,12 @@ class WireClient:
             return self.request(api_key, fields)
 
         try:
-            if login.context is not None:
+            if login.context is not None and not isinstance(self._socket, ssl.SSLSocket):
                 self._socket = login.context.wrap_socket(self._socket, server_hostname=host)
             with ThreadPoolExecutor(1) as thread:  # The caller's thread may have an event loop, as in a notebook.
                 try:
-                    thread.submit(lambda: asyncio.run(login.log_in(ask))).result()
+                    lifetime_ms = thread.submit(lambda: asyncio.run(login.log_in(ask))).result()
+                    self._renewal_s = time.monotonic() + RENEWAL_SHARE * lifetime_ms / 1000 if lifetime_ms else math.inf
                 except BaseException:
                     with contextlib.suppress(OSError):
                         self._socket.shutdown(socket.SHUT_RDWR)  # After Ctrl-C, the thread must stop waiting.
@@ -190,7 +199,7 @@ class WireClient:
 
     def _gone(self, error: OSError) -> Unreachable:
         reason = f"no answer in {self.timeout_s:.1f} s" if isinstance(error, TimeoutError) else reason_of(error)
-        if isinstance(error, ConnectionResetError) and not self._is_logged_in:
+        if isinstance(error, ConnectionResetError) and self._login is None:
             how = f"{CONFIG_OPTION} FILE" if self._config_argument == CONFIG_OPTION else self._config_argument
             reason += f" (if the cluster needs a login, give {how})"
         return Unreachable(f"{self.address}: {reason}")

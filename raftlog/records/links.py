@@ -66,6 +66,7 @@ def _serve(connect: Callable[[Address], WireClient], requests: SimpleQueue[Reque
                 client.close()
                 client = None
             client = client or connect(request.address)
+            client.renew_login()
             answers.put((request, client.request(request.api_key, request.fields, version_max=request.version_max)))
         except Exception as error:
             if client is not None:

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from raftlog import Admin, ClientError, InvalidArgument, NotAuthorized, NotFound, Refused
+from raftlog.client import wire
 from raftlog.codes import Code
 from raftlog.testing import Cluster
 
@@ -154,3 +155,15 @@ def test_wrong_names_are_reported(admin: Admin) -> None:
     with pytest.raises(NotFound, match=r"a\\u001b\[2J"):
         admin.describe_transaction("a\x1b[2J")
     admin.delete_topic("spelt")
+
+
+def test_a_reader_renews_its_login_on_the_same_connection(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(wire, "RENEWAL_SHARE", 0)
+    with Cluster(1, SETTINGS | {"connections.max.reauth.ms": "3600000"}) as own, log_in(own, tmp_path, "root", "pw", "PLAIN") as admin:
+        admin.create_topic("renewed")
+        admin.produce("renewed", ["a"])
+        logins = []
+        real = wire.WireClient._log_in
+        monkeypatch.setattr(wire.WireClient, "_log_in", lambda client, *rest: (logins.append(client), real(client, *rest)))
+        assert [record.value for record in admin.consume("renewed")] == [b"a"]
+    assert len(set(logins)) < len(logins)
