@@ -16,7 +16,7 @@ membership.py   joins a group and commits, with librdkafka               share_m
 leaders.py      knows the leaders                                        acquired.py     what to acknowledge
 unpacking.py    turns one batch at a time into records                   old_formats.py  messages from before Kafka 0.11
 links.py        a connection and a thread for each broker                filters.py      selects records
-fetching.py     reads a few records for the console
+fetching.py     reads a few records for the console                      open_readers.py closes iterators at the exit
 
 Text
 text.py         records from and to lines, JSON and CSV                  csv_output.py   records as rows

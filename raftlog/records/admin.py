@@ -27,6 +27,7 @@ from raftlog.registry.embedded import EmbeddedRegistry
 from . import text
 from .delivery_problems import ends_sending, error_of_kind
 from .filters import compile_filter
+from .open_readers import closed_at_exit
 from .producers import COMPRESSIONS, DELIVERY_TIMEOUT_S_DEFAULT, has_topic, open_producer
 from .ranges import Range, find_range
 from .reader import READ_COMMITTED, READ_UNCOMMITTED, Events, Reader, Selection, Tail
@@ -171,7 +172,8 @@ class RecordAdmin(Connected):
         again. Records that the filters leave out are committed, too. With `share_group`, records get the answer `acknowledge` in the same
         way, and the iterator ends when none has come for `timeout_s`, or for 15 s at first. After a crash, more records may come again.
         A release uses up one of a record's deliveries. Without `follow`, it then ends after one fetch, which may not have all records. It raises
-        ClientError if the loop is so slow that the locks of a fetch run out.
+        ClientError if the loop is so slow that the locks of a fetch run out. A RuntimeWarning reports an acknowledgement that fails otherwise,
+        and a group whose offset is no longer in its partition.
 
         The memory that it needs does not grow with the topic. To free its connections and leave its group before the end, call its `close`.
         `read_committed` leaves out the records of open and aborted transactions. With a `registry` (see `produce`), keys and values that
@@ -214,7 +216,7 @@ class RecordAdmin(Connected):
         if decode is not None and registry is not None and (key is not None or grep is not None or conditions):
             decode = _strict(decode)
         if share_group is not None:
-            return _read_shared(session, topics, share_group, selection, acknowledge, decode)
+            return closed_at_exit(_read_shared(session, topics, share_group, selection, acknowledge, decode))
         is_alone = group is None
         wanted = find_range(
             self._brokers,
@@ -226,7 +228,7 @@ class RecordAdmin(Connected):
             ends_now=is_alone and not follow,
         )
         isolation = READ_COMMITTED if read_committed else READ_UNCOMMITTED
-        return _read(session, topics, wanted, selection, isolation, decode, group=group, is_tail=tail is not None)
+        return closed_at_exit(_read(session, topics, wanted, selection, isolation, decode, group=group, is_tail=tail is not None))
 
     def close(self) -> None:
         """Close all connections. A later call opens new ones."""

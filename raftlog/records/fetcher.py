@@ -75,8 +75,10 @@ class Fetcher:
         self._links.close()
 
     def assign(self, starts: Mapping[TopicPartition, tuple[int, int]], ends: Mapping[TopicPartition, int]) -> None:
-        """Fetch these partitions, up to `ends` in those that have one. A start is an offset, and the leader epoch of the record before it."""
-        self._positions = {key: Position(*start) for key, start in starts.items() if key not in ends or start[0] < ends[key]}
+        """Fetch these partitions, up to `ends` in those that have one. A start is an offset, and the leader epoch that was committed with it."""
+        self._positions = {
+            key: Position(start[0], committed_epoch=start[1]) for key, start in starts.items() if key not in ends or start[0] < ends[key]
+        }
         self._ends, self._assigned_s, self._plan = ends, time.monotonic(), None
         self._ready.clear()
         for session in self._sessions.values():
@@ -194,7 +196,9 @@ class Fetcher:
         if code not in PASSING_CODES and code != Code.OFFSET_OUT_OF_RANGE:
             raise Refused(code, f"{key.topic}: {error_of(code)}")
         # A group has read from a later leader than this one. If no broker knows a later one, its offsets are from another cluster.
-        seems_deposed = NO_LEADER_EPOCH < leader.epoch < position.epoch and time.monotonic() - self._assigned_s < DOUBT_S
+        seems_deposed = (
+            NO_LEADER_EPOCH < leader.epoch < max(position.epoch, position.committed_epoch) and time.monotonic() - self._assigned_s < DOUBT_S
+        )
         if code in PASSING_CODES or seems_deposed:
             self._leaders.forget(key)
             self._plan = None

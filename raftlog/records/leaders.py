@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections import deque
 from collections.abc import Callable, Collection
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeAlias
 
 from raftlog.client.brokers import RETRIABLE_CODES
 from raftlog.client.errors import ClientError, Refused, Unreachable
@@ -24,6 +24,8 @@ DOUBT_S: Final = 3.0  # A broker that starts or stops may refuse a login, or not
 FORMER_IDS_MAX: Final = 1000
 MISSING_CODES: Final = frozenset({Code.UNKNOWN_TOPIC_OR_PARTITION, Code.UNKNOWN_TOPIC_ID, Code.INCONSISTENT_TOPIC_ID})
 PASSING_CODES: Final = RETRIABLE_CODES | MISSING_CODES | {Code.REPLICA_NOT_AVAILABLE, Code.REQUEST_TIMED_OUT}  # The leader may be another one.
+
+Subject: TypeAlias = tuple[Address, int] | str  # A broker and an API, or a topic.
 
 
 class Leader(NamedTuple):
@@ -52,7 +54,7 @@ class Leaders:
         self._described_s = -METADATA_AGE_S_MAX
         self._pause_s = RETRY_PAUSE_S
         self._failed: set[Address] = set()
-        self._doubts: dict[Address | str, float] = {}  # Since when each broker or topic has had its error.
+        self._doubts: dict[Subject, tuple[float, float]] = {}  # When each had its error first and last.
 
     def refresh(self, *, is_searching: bool, is_slow: bool) -> None:
         """Ask for metadata if it is due. That is sooner if the reader misses a leader, or if a leader does not answer."""
@@ -79,29 +81,33 @@ class Leaders:
         if request.api_key == ApiKey.METADATA:
             self._describing.discard(address)
         if isinstance(answer, Exception):
-            self._fail(address, answer)
+            self._fail(request, answer)
             return False
         self._failed.discard(address)
-        self._doubts.pop(address, None)
+        self._doubts.pop((address, request.api_key), None)
         if request.api_key == ApiKey.METADATA:
             self._learn(answer)
         return request.api_key != ApiKey.METADATA
 
-    def _fail(self, address: Address, error: Exception) -> None:
+    def _fail(self, request: Request, error: Exception) -> None:
+        address = request.address
         if not isinstance(error, ClientError):
             raise error
-        if isinstance(error, Unreachable):
-            self._doubts.pop(address, None)
-        else:
-            self._doubt(address, error)
+        if isinstance(error, Unreachable) or (isinstance(error, Refused) and error.code in PASSING_CODES):
+            self._doubts.pop((address, request.api_key), None)
+        elif request.api_key != ApiKey.METADATA or self._failed.issuperset(self._known):  # Any other broker can give the metadata.
+            self._doubt((address, request.api_key), error)
         self.current = {key: leader for key, leader in self.current.items() if leader.address != address}
         if address not in self._failed:
             self._failed.add(address)
             if self._failed.issuperset(self._known):
                 self._on_outage()
 
-    def _doubt(self, subject: Address | str, error: ClientError) -> None:
-        if time.monotonic() - self._doubts.setdefault(subject, time.monotonic()) >= DOUBT_S:
+    def _doubt(self, subject: Subject, error: ClientError) -> None:
+        now_s = time.monotonic()
+        first_s, last_s = self._doubts.get(subject, (now_s, now_s))
+        self._doubts[subject] = (first_s if now_s - last_s < 2 * METADATA_AGE_S_MAX else now_s, now_s)
+        if now_s - self._doubts[subject][0] >= DOUBT_S:
             raise error
 
     def _learn(self, metadata: Any) -> None:

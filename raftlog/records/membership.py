@@ -15,7 +15,8 @@ if TYPE_CHECKING:
     from confluent_kafka import Consumer, KafkaError
     from confluent_kafka import TopicPartition as Partition
 
-COMMITTED_WAIT_S: Final = 2.0
+COMMITTED_WAIT_S_MIN: Final = 2.0  # For the offsets of the group. It doubles after each timeout.
+COMMITTED_WAIT_S_MAX: Final = 32.0
 
 
 class Membership:
@@ -32,6 +33,7 @@ class Membership:
         self._consumer = session.consumer(**settings)
         self._group, self._on_change = group, on_change
         self._new: list[Partition] | None = None  # An assignment whose offsets are not known yet.
+        self._wait_s = COMMITTED_WAIT_S_MIN
 
     def close(self) -> None:
         """Leave the group, and commit the offsets."""
@@ -62,15 +64,16 @@ class Membership:
         if self._new is None:
             return
         try:
-            found = self._consumer.committed(self._new, COMMITTED_WAIT_S) if self._new else []
+            found = self._consumer.committed(self._new, self._wait_s) if self._new else []
         except KafkaException as problem:
             self._check(problem.args[0], None)
+            self._wait_s = min(2 * self._wait_s, COMMITTED_WAIT_S_MAX) if is_timeout(problem.args[0]) else self._wait_s
             return
         for each in found:
             if each.error is not None:
                 self._check(each.error, each.topic)
                 return
-        self._new = None
+        self._new, self._wait_s = None, COMMITTED_WAIT_S_MIN
         epochs = (NO_LEADER_EPOCH if each.leader_epoch is None else each.leader_epoch for each in found)
         self._on_change({TopicPartition(each.topic, each.partition): (each.offset, epoch) for each, epoch in zip(found, epochs, strict=True)})
 
@@ -79,6 +82,13 @@ class Membership:
         from confluent_kafka import TopicPartition as Partition
 
         self._consumer.store_offsets(offsets=[Partition(*key, offset, leader_epoch=leader_epoch)])
+
+    def restart(self, key: TopicPartition) -> None:
+        """Replace the offset in a deleted topic, which would make the group skip records of the new one."""
+        from confluent_kafka import TopicPartition as Partition
+
+        self.store(key, 0, NO_LEADER_EPOCH)
+        self._consumer.commit(offsets=[Partition(*key, 0)], asynchronous=True)  # By itself, librdkafka commits only higher offsets.
 
     def _check(self, error: KafkaError, topic: str | None) -> None:
         """Raise errors that do not go away by themselves."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+import warnings
 from collections import Counter, defaultdict
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -76,6 +77,10 @@ class Events:
     def too_slow(self, problem: str) -> None:
         """A share group delivers records again that were handled, because that took too long. If this returns, the reader continues."""
         raise ClientError(problem)
+
+    def warn(self, problem: str) -> None:
+        """A group continues at another offset, or a share group may deliver records again. The reader continues."""
+        warnings.warn(problem, RuntimeWarning, stacklevel=2)
 
 
 class Reader:
@@ -234,10 +239,14 @@ class Reader:
             self._current = fetched, self._records_in(fetched)
         elif isinstance(fetched, Recreated):
             self._recreated.add(key.topic)
-            if self._member is None and fetched.offset > 0:
+            if self._member is not None:
+                self._member.restart(key)
+            elif fetched.offset > 0:
                 self._events.gap(f"{key}: the topic was deleted and created again")
             self._fetcher.seek(key, EARLIEST)
         elif self._member is not None:
+            where = f"offset {fetched.end}" if fetched.end is not None else "the start" if self._reset == EARLIEST else "the end"
+            self._events.warn(f"{key}: the group's offset is not in the partition; continuing at {where}")
             self._fetcher.seek(key, self._reset if fetched.end is None else fetched.end)
         else:
             self._events.gap(f"{key}: the next record was deleted before it could be read")

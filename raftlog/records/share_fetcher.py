@@ -7,12 +7,12 @@ from __future__ import annotations
 
 import time
 from collections import defaultdict, deque
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
-from raftlog.client.errors import ClientError, Refused
+from raftlog.client.errors import ClientError, Refused, Unreachable
 from raftlog.client.lookups import FETCH_WAIT_MS
 from raftlog.client.session import RETRY_PAUSE_S, Session
 from raftlog.client.wire import error_of
@@ -27,6 +27,7 @@ from .links import Address, Links, Request
 from .share_membership import ShareMembership, SharePlace
 
 RECORDS_PER_FETCH: Final = 500  # As in Kafka's clients. A broker adds the rest of the last batch.
+RECORD_LIMIT: Final = 1  # The mode in which a broker does not do that. Kafka has it from 4.2 on.
 FINAL_EPOCH: Final = -1
 SESSION_CODES: Final = frozenset({Code.SHARE_SESSION_NOT_FOUND, Code.INVALID_SHARE_SESSION_EPOCH, Code.SHARE_SESSION_LIMIT_REACHED})
 DENIED_CODES: Final = frozenset({Code.GROUP_AUTHORIZATION_FAILED, Code.TOPIC_AUTHORIZATION_FAILED, Code.UNSUPPORTED_VERSION})
@@ -48,18 +49,19 @@ class Delivery(NamedTuple):
 class ShareFetcher:
     """A member of a share group. Call `close` at the end."""
 
-    def __init__(self, session: Session, group: str, topics: Sequence[str]) -> None:
+    def __init__(self, session: Session, group: str, topics: Sequence[str], *, on_outage: Callable[[], None]) -> None:
         """Raises Unreachable if no bootstrap server accepts a connection."""
         self._group, self._timeout_s = group, session.timeout_s
         self._links = Links(session)
-        self._leaders = Leaders(session, self._links, topics, on_outage=lambda: None)
+        self._leaders = Leaders(session, self._links, topics, on_outage=on_outage)
         self._member = ShareMembership(session, group, topics)
         self._assigned: frozenset[SharePlace] = frozenset()
         self._plan: dict[Address | None, frozenset[SharePlace]] | None = None  # The partitions by their leaders. None after a change.
         self._sessions: dict[Address, ShareSession] = {}  # The broker that was asked last is at the end.
         self._asking: dict[Address, float] = {}  # When each open request was sent.
         self._empty_count = 0  # Fetches without records in a row.
-        self._has_lost_locks = False
+        self._failures: dict[Address, ClientError] = {}  # Of the brokers whose last request has failed.
+        self._refusal: Refused | None = None  # It is raised after the records that the same answer has acquired.
         self._ready: deque[Delivery] = deque()
 
     def close(self) -> None:
@@ -75,21 +77,35 @@ class ShareFetcher:
             self._links.close()
             self._member.close()
 
-    def next(self, wait_s: float) -> Delivery | None:
+    @property
+    def trouble(self) -> str | None:
+        """Why there may be records although none arrive."""
+        if self._member.failure is not None:
+            return str(self._member.failure)
+        if self._plan is not None and None in self._plan:
+            return f"no leader of {self._key(min(self._plan[None]))} can be reached"
+        if any(time.monotonic() - sent_s > SLOW_S for sent_s in self._asking.values()):
+            return "a leader does not answer"
+        return next((str(error) for address, error in self._failures.items() if address in (self._plan or ())), None)
+
+    def next(self, wait_s: float, *, count_max: int | None) -> Delivery | None:
         """Return the next records, or None if none arrive in time. Raises ClientError."""
         deadline_s = time.monotonic() + wait_s
         while not self._ready and time.monotonic() < deadline_s:
-            self._send()
+            if self._refusal is not None:
+                raise self._refusal
+            self._send(count_max)
             self._receive(RETRY_PAUSE_S if self._assigned else RETRY_PAUSE_S / 10)
         return self._ready.popleft() if self._ready else None
 
-    def acknowledge(self, delivery: Delivery, kind: int) -> bool:
-        """Give the handled records this answer, and release the others. Return False if they were no longer locked for this member."""
-        self._has_lost_locks = False
+    def acknowledge(self, delivery: Delivery, kind: int) -> ClientError | None:
+        """Give the handled records this answer, and release the others. Return the error if the broker has not confirmed that."""
         items = {place: {"acknowledgement_batches": part.acknowledgements(kind)} for place, part in delivery.parts.items()}
         self._ask(delivery.address, ApiKey.SHARE_ACKNOWLEDGE, {"topics": _by_topic(items)})
         self._await([delivery.address], self._timeout_s)
-        return not self._has_lost_locks
+        if delivery.address in self._asking:
+            return Unreachable(f"no answer for {self._timeout_s:g} s")
+        return self._failures.pop(delivery.address, None)
 
     def _make_plan(self) -> dict[Address | None, frozenset[SharePlace]]:
         led: dict[Address | None, set[SharePlace]] = defaultdict(set)
@@ -101,7 +117,7 @@ class ShareFetcher:
     def _key(self, place: SharePlace) -> TopicPartition:
         return TopicPartition(self._leaders.names.get(place[0], ""), place[1])
 
-    def _send(self) -> None:
+    def _send(self, count_max: int | None) -> None:
         now_s, assigned = time.monotonic(), self._member.assignment()
         if self._plan is None or assigned is not self._assigned:
             self._assigned = assigned
@@ -126,6 +142,8 @@ class ShareFetcher:
             "topics": _by_topic({place: {} for place in sorted(session.places - sent)}),
             "forgotten_topics_data": [{"topic_id": topic_id, "partitions": numbers} for topic_id, numbers in forgotten.items()],
         }
+        if count_max is not None and count_max < RECORDS_PER_FETCH:
+            fields |= {"max_records": count_max, "batch_size": count_max, "share_acquire_mode": RECORD_LIMIT}
         self._ask(address, ApiKey.SHARE_FETCH, fields)
 
     def _ask(self, address: Address, api_key: int, fields: dict[str, Any]) -> None:
@@ -149,6 +167,9 @@ class ShareFetcher:
         session = self._sessions[request.address]
         code = 0 if isinstance(answer, Exception) else answer.error_code
         session.epoch = 0 if code or isinstance(answer, Exception) else session.epoch % EPOCH_MAX + 1
+        self._failures.pop(request.address, None)
+        if (failure := answer if isinstance(answer, ClientError) else error_of(code)) is not None:
+            self._failures[request.address] = failure
         if code in DENIED_CODES:
             raise Refused(code, f"group {self._group}: {error_of(code, answer.error_message)}")
         if code in SESSION_CODES:
@@ -160,8 +181,8 @@ class ShareFetcher:
         items = [((topic.topic_id, item.partition_index), item) for topic in answer.responses for item in topic.partitions]
         if request.api_key == ApiKey.SHARE_FETCH:
             self._fetched(request.address, items)
-        elif any(item.error_code == Code.INVALID_RECORD_STATE for _, item in items):
-            self._has_lost_locks = True
+        elif (failure := next(filter(None, (error_of(item.error_code) for _, item in items)), None)) is not None:
+            self._failures[request.address] = failure
 
     def _fetched(self, address: Address, items: Iterable[tuple[SharePlace, Any]]) -> None:
         parts = {}
@@ -171,7 +192,7 @@ class ShareFetcher:
                 self._leaders.forget(key)
                 self._plan = None
             elif item.error_code:
-                raise Refused(item.error_code, f"{key.topic}: {error_of(item.error_code, item.error_message)}")
+                self._refusal = Refused(item.error_code, f"{key.topic}: {error_of(item.error_code, item.error_message)}")
             elif item.acquired_records and key.topic:
                 ranges = sorted((each.first_offset, each.last_offset + 1) for each in item.acquired_records)
                 parts[place] = Acquired(key, bytes(item.records or b""), ranges)

@@ -32,6 +32,7 @@ class ShareMembership:
     def __init__(self, session: Session, group: str, topics: Sequence[str]) -> None:
         self.ids = {"group_id": group, "member_id": base64.urlsafe_b64encode(uuid.uuid4().bytes).decode().rstrip("=")}
         self._session, self._group, self._topics = session, group, topics
+        self.failure: ClientError | None = None  # That of the last heartbeat.
         self._epoch = JOINING
         self._assigned: frozenset[SharePlace] = frozenset()
         self._error: Exception | None = None
@@ -72,7 +73,9 @@ class ShareMembership:
                 continue
             try:
                 pause_s, retry_s, doubted_s = self._beat(brokers), RETRY_PAUSE_S, None
+                self.failure = None
             except ClientError as error:
+                self.failure = error
                 pause_s, retry_s = retry_s, min(retry_s * 1.5, SEARCH_PAUSE_S_MAX)
                 if isinstance(error, Refused) and error.code in (Code.UNKNOWN_MEMBER_ID, Code.FENCED_MEMBER_EPOCH):
                     self._epoch, self._assigned = JOINING, frozenset()

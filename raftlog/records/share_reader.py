@@ -2,14 +2,20 @@
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Callable, Generator, Sequence
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
+from raftlog.client.errors import Refused, Unreachable
 from raftlog.client.session import Session
+from raftlog.codes import Code
 
-from .reader import POLL_S, Events
+from .reader import POLL_S, SILENCE_S_MAX, Events
 from .text import Consumed
+
+if TYPE_CHECKING:
+    from .share_fetcher import Delivery
 
 ACCEPT: Final = "accept"
 RELEASE: Final = "release"
@@ -26,7 +32,7 @@ class ShareReader:
         from .share_fetcher import ShareFetcher  # It imports the whole protocol, which --help does not need.
 
         self._session, self._group, self._events, self._decode = session, group, events, decode
-        self._fetcher = ShareFetcher(session, group, topics)
+        self._fetcher = ShareFetcher(session, group, topics, on_outage=events.outage)
 
     def close(self) -> None:
         """Leave the group. Records that were not acknowledged go to other members."""
@@ -41,11 +47,8 @@ class ShareReader:
 
         kind = {ACCEPT: ACCEPTED, RELEASE: RELEASED, REJECT: REJECTED}[answer]
         yielded = 0
-        quiet_since_s, quiet_s_max = time.monotonic(), JOIN_S_MAX
-        while yielded != count and (follow or time.monotonic() - quiet_since_s < quiet_s_max):
-            self._events.polling()
-            if (delivery := self._fetcher.next(POLL_S)) is None:
-                continue
+        quiet_s_max = math.inf if follow else JOIN_S_MAX
+        while yielded != count and (delivery := self._next(quiet_s_max, count and count - yielded)) is not None:
             before, polled_s = yielded, time.monotonic()
             try:
                 for part in delivery.parts.values():
@@ -58,15 +61,32 @@ class ShareReader:
                         break
             finally:  # Also if the caller has stopped early.
                 self._events.flush()
-                was_locked = self._fetcher.acknowledge(delivery, kind)
+                failure = self._fetcher.acknowledge(delivery, kind)
             if problem := next((part.problem for part in delivery.parts.values() if part.problem), None):
                 raise problem
-            if not was_locked and (busy_s := time.monotonic() - polled_s) >= LOCK_S_MIN:  # A new leader has no locks either.
+            has_lost_locks = isinstance(failure, Refused) and failure.code == Code.INVALID_RECORD_STATE
+            if has_lost_locks and (busy_s := time.monotonic() - polled_s) >= LOCK_S_MIN:  # A new leader has no locks either.
                 self._events.too_slow(
                     f"group {self._group}: {yielded - before} records of one fetch took {busy_s:.0f} s, and their locks ran out, so they are "
                     "delivered again. Raise the group's share.record.lock.duration.ms, or lower share.partition.max.record.locks"
                 )
+            elif failure is not None and yielded > before:
+                self._events.warn(f"group {self._group}: {yielded - before} records may come again, as their acknowledgement failed: {failure}")
             if yielded > before:
                 if answer == RELEASE and not may_repeat:
                     return
-                quiet_since_s, quiet_s_max = time.monotonic(), self._session.timeout_s
+                quiet_s_max = math.inf if follow else self._session.timeout_s
+
+    def _next(self, quiet_s_max: float, count_max: int | None) -> Delivery | None:
+        """Return the next records, or None if the leaders have had none for so long. Raises ClientError, Unreachable."""
+        quiet_s = failing_s = 0.0
+        while quiet_s < quiet_s_max:
+            began_s = time.monotonic()
+            self._events.polling()
+            if (delivery := self._fetcher.next(POLL_S, count_max=count_max)) is not None:
+                return delivery
+            if (trouble := self._fetcher.trouble) is None:
+                quiet_s += time.monotonic() - began_s
+            elif (failing_s := failing_s + time.monotonic() - began_s) > SILENCE_S_MAX and quiet_s_max < math.inf:
+                raise Unreachable(f"group {self._group}: {trouble}; no record arrived for {SILENCE_S_MAX:.0f} s")
+        return None

@@ -28,6 +28,7 @@ from .old_formats import message_size_at, old_records
 from .text import Consumed, Headers
 
 BATCH_BYTES_MAX: Final = 100_000_000  # Of a compressed batch when it is unpacked. librdkafka has the same limit for zstd.
+HEADERS_MAX: Final = 100_000  # Of a record, as in librdkafka. An empty one has 2 bytes in a batch, and 80 in memory.
 SMALL: Final = tuple((byte >> 1) ^ -(byte & 1) for byte in range(0x80))  # The values of the varints of one byte.
 
 
@@ -111,7 +112,7 @@ class Batches:
                 content = data[first:position]
                 if attributes & COMPRESSION_MASK:
                     content = bytes(decompress_bounded(content, attributes & COMPRESSION_MASK, size_bytes_max=size_bytes_max))
-                yield from _records(content, header, self.key, self.offset, self.end_offset if end is None else end)
+                yield from _records(content, header, self.key, self.offset, self.end_offset if end is None else min(end, self.end_offset))
             self.offset = max(self.offset, self.end_offset)
 
 
@@ -159,6 +160,10 @@ def _records(content: bytes, header: BatchHeader, partition: TopicPartition, sta
             if start <= offset < end:
                 time_ms = base_ms + delta_ms if fixed_ms is None else fixed_ms
                 yield new(Consumed, (topic, number, offset, time_ms, key, value, headers, "", "", ()))
+            elif not base_offset <= offset < header.end_offset:
+                raise CorruptMessage(f"one of its records has the offset {offset}, which is outside the batch")
+        if at != len(content):
+            raise CorruptMessage(f"it has more than the {header.record_count} records that it claims")
     except IndexError:
         raise CorruptMessage("one of its records is malformed") from None
 
@@ -166,6 +171,8 @@ def _records(content: bytes, header: BatchHeader, partition: TopicPartition, sta
 def _headers(content: bytes, at: int) -> tuple[Headers, int]:
     """Return the headers of a record, and the position after them. Raises IndexError."""
     count, at = read_varint(content, at)
+    if count > HEADERS_MAX:
+        raise CorruptMessage(f"one of its records has {count} headers, and the limit is {HEADERS_MAX}")
     headers: Headers = []
     for _ in range(count):
         size, at = read_varint(content, at)

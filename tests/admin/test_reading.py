@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
 import tracemalloc
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -10,13 +12,14 @@ from itertools import islice
 from typing import Any
 
 import pytest
-from confluent_kafka import Producer
+from confluent_kafka import Consumer, Producer
+from confluent_kafka import TopicPartition as Position
 
-from raftlog import Admin, ClientError, NotFound
+from raftlog import Admin, ClientError, NotFound, Unreachable
 from raftlog.client.session import Session
 from raftlog.codes import ApiKey
 from raftlog.ids import TopicPartition
-from raftlog.records import fetcher, reader, unpacking
+from raftlog.records import fetcher, membership, reader, share_reader, unpacking
 from raftlog.records.reader import Events, Reader, Selection
 from raftlog.records.record import Record
 from raftlog.testing import Cluster
@@ -165,3 +168,65 @@ def test_a_reader_follows_the_leader_without_its_bootstrap_server() -> None:
             cluster.stop(leader)
             admin.produce("moving", ["1"])
             assert next(records).value == b"1"
+
+
+def shared(cluster: Cluster, admin: Admin, name: str, **configs: str) -> None:
+    cluster.create_topic(name)
+    admin.alter_configs("group", name, configs=FROM_START | configs)
+    admin.produce(name, list("abcde"))
+
+
+def test_a_count_does_not_use_up_the_deliveries_of_other_records(cluster: Cluster, admin: Admin) -> None:
+    shared(cluster, admin, "counted", **{"share.delivery.count.limit": "2"})
+    assert [values(admin.consume("counted", share_group="counted", count=1)) for _ in range(4)] == [[b"a"], [b"b"], [b"c"], [b"d"]]
+
+
+def test_a_failed_acknowledgement_is_reported(cluster: Cluster, admin: Admin) -> None:
+    shared(cluster, admin, "unconfirmed")
+    with cluster.fail("ShareAcknowledge", error="NOT_LEADER_OR_FOLLOWER"), pytest.warns(RuntimeWarning, match="2 records may come again"):
+        assert values(admin.consume("unconfirmed", share_group="unconfirmed", count=2)) == [b"a", b"b"]
+
+
+def test_fetches_that_fail_are_not_the_end_of_a_share_group(cluster: Cluster, admin: Admin, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(share_reader, "SILENCE_S_MAX", 0.5)
+    shared(cluster, admin, "failing")
+    with cluster.disconnect("ShareFetch"), pytest.raises(Unreachable, match=r"group failing: .*no record arrived"):
+        values(admin.consume("failing", share_group="failing"))
+
+
+def test_an_iterator_that_is_open_at_the_exit_acknowledges_its_records(cluster: Cluster, admin: Admin) -> None:
+    shared(cluster, admin, "left")
+    records = f"records = raftlog.Admin({cluster.bootstrap_servers!r}, timeout_s=60).consume('left', share_group='left')"
+    subprocess.run([sys.executable, "-c", f"import raftlog; {records}; next(records); next(records)"], check=True)
+    assert values(admin.consume("left", share_group="left", count=1)) == [b"b"]
+
+
+def commit(cluster: Cluster, name: str, offset: int, leader_epoch: int) -> None:
+    with closing(Consumer({"bootstrap.servers": cluster.bootstrap_servers, "group.id": name})) as consumer:
+        consumer.commit(offsets=[Position(name, 0, offset, leader_epoch=leader_epoch)], asynchronous=False)
+
+
+def test_a_group_with_an_offset_beyond_the_end_starts_again_with_a_warning(cluster: Cluster, admin: Admin) -> None:
+    shared(cluster, admin, "beyond")
+    commit(cluster, "beyond", 100, 0)
+    with pytest.warns(RuntimeWarning, match="beyond-0: the group's offset is not in the partition; continuing at the start"):
+        assert len(values(admin.consume("beyond", group="beyond"))) == 5
+
+
+def test_a_group_waits_for_a_slow_coordinator(cluster: Cluster, admin: Admin, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(membership, "COMMITTED_WAIT_S_MIN", 0.05)
+    shared(cluster, admin, "slow")
+    with cluster.delay("OffsetFetch", seconds=0.15):
+        assert len(values(admin.consume("slow", group="slow"))) == 5
+
+
+def test_a_group_does_not_keep_the_offset_of_a_deleted_topic(cluster: Cluster, admin: Admin) -> None:
+    shared(cluster, admin, "stale")
+    following = Reader(Session(cluster.bootstrap_servers), ["stale"], events=Events(), group="stale")
+    with closing(following), closing(following.records(Selection(follow=True, batch_max=1))) as records:
+        following.subscribe()
+        assert len(values(records, 5)) == 5
+        admin.delete_topic("stale")
+        shared(cluster, admin, "stale")
+        assert values(records, 1) == [b"a"]  # It is not handled, so nothing is stored for the new topic.
+    assert len(values(admin.consume("stale", group="stale"))) == 5

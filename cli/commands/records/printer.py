@@ -58,6 +58,9 @@ class Printer(Events):
     def gap(self, problem: str) -> None:
         print_error(f"{problem}; continuing at the start of the partition")
 
+    def warn(self, problem: str) -> None:
+        print_error(problem)
+
     def too_slow(self, problem: str) -> None:
         print_error(problem)
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from types import SimpleNamespace
 from typing import Any
 
+import google_crc32c
 import pytest
 
 from raftlog.client.errors import ClientError
@@ -53,3 +54,17 @@ def test_aborted_transactions_are_left_out() -> None:
 def test_the_console_shows_no_time_for_a_timestamp_of_minus_one(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(fetching, "fetch", lambda *_, **__: {PARTITION: encode_batch([Record(0, -1, None, b"v")])})
     assert [record.timestamp_ms for record in fetching.read_windows(BROKERS, {PARTITION: (0, 1)})] == [None]
+
+
+@pytest.mark.parametrize(("position", "value", "reason"), [(57, 1, "more than the 1 records"), (23, 1, "the offset 2, which is outside")])
+def test_a_batch_whose_header_hides_records_is_damaged(position: int, value: int, reason: str) -> None:
+    data = bytearray(batch(0, b"a", b"b", b"c"))
+    data[position : position + 4] = value.to_bytes(4)
+    data[17:21] = google_crc32c.value(bytes(data[21:])).to_bytes(4)
+    with pytest.raises(ClientError, match=f"t-0: the batch at offset 0 can't be read: .*{reason}"):
+        list(Batches(PARTITION, bytes(data), 0).checked())
+
+
+def test_the_number_of_headers_is_limited() -> None:
+    with pytest.raises(ClientError, match="has 100001 headers"):
+        list(Batches(PARTITION, encode_batch([Record(0, 7, None, b"", (("", None),) * 100_001)]), 0).checked())

@@ -8,6 +8,7 @@ from uuid import UUID
 
 import pytest
 
+from raftlog.client.errors import ClientError, Refused
 from raftlog.codes import ApiKey, Code
 from raftlog.ids import NO_UUID, TopicPartition
 from raftlog.records import fetcher, leaders
@@ -101,3 +102,29 @@ def test_a_lost_session_is_opened_again(monkeypatch: pytest.MonkeyPatch) -> None
     script.metadata(leader=1, epoch=5)
     assert script.fetched(top_code=Code.FETCH_SESSION_ID_NOT_FOUND) is None
     assert script.fetches() == [(1, 5, 10)]
+
+
+def test_a_lasting_error_of_fetches_is_raised_although_metadata_comes(monkeypatch: pytest.MonkeyPatch) -> None:
+    script = Script(monkeypatch)
+    script.metadata(leader=1, epoch=5)
+    script.fetched(top_code=Code.UNSUPPORTED_VERSION)
+    monkeypatch.setattr(leaders, "DOUBT_S", 1e-9)
+    script._open[:] = [Request(("broker", 1), ApiKey.METADATA, {})]
+    script.metadata(leader=1, epoch=5)
+    with pytest.raises(Refused):
+        script.fetched(top_code=Code.UNSUPPORTED_VERSION)
+
+
+def test_a_server_that_refuses_metadata_does_not_end_the_reader(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(leaders, "DOUBT_S", 0)
+    script = Script(monkeypatch)
+    script.metadata(leader=1, epoch=5)
+    for _ in range(2):
+        script._answers.append((Request(("broker", 2), ApiKey.METADATA, {}), ClientError("it is a controller")))
+        assert script.fetcher.next(0) is None
+
+
+def test_a_committed_epoch_does_not_move_a_group(monkeypatch: pytest.MonkeyPatch) -> None:
+    script = Script(monkeypatch, epoch=0)
+    script.metadata(leader=1, epoch=5)
+    assert [each.fields["topics"][0]["partitions"][0]["last_fetched_epoch"] for each in script._open if each.api_key == ApiKey.FETCH] == [-1]
