@@ -22,7 +22,7 @@ class Position(NamedTuple):
     epoch: int = NO_LEADER_EPOCH  # That of the last batch. With it, a new leader tells if the log was cut off.
     topic_id: TopicId = NO_UUID  # Of the topic that the offset belongs to, if that is known.
     is_new: bool = True  # The leader has not answered for this position yet.
-    committed_epoch: int = NO_LEADER_EPOCH  # That of a group's offset. It is not sent, because some clients commit wrong ones.
+    is_committed: bool = False  # True if the epoch is from a group's commit. Some clients commit wrong ones.
 
 
 Wanted: TypeAlias = Mapping[TopicPartition, tuple[Leader, Position]]

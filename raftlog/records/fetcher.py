@@ -50,7 +50,15 @@ class Recreated(NamedTuple):
     offset: int
 
 
-Fetched: TypeAlias = Batches | End | Lost | Recreated
+class Doubted(NamedTuple):
+    """The leader epoch of a group's commit ends before its offset. The partition is fetched from that offset anyway."""
+
+    key: TopicPartition
+    offset: int
+    end: int
+
+
+Fetched: TypeAlias = Batches | Doubted | End | Lost | Recreated
 
 
 class Fetcher:
@@ -76,9 +84,7 @@ class Fetcher:
 
     def assign(self, starts: Mapping[TopicPartition, tuple[int, int]], ends: Mapping[TopicPartition, int]) -> None:
         """Fetch these partitions, up to `ends` in those that have one. A start is an offset, and the leader epoch that was committed with it."""
-        self._positions = {
-            key: Position(start[0], committed_epoch=start[1]) for key, start in starts.items() if key not in ends or start[0] < ends[key]
-        }
+        self._positions = {key: Position(*start, is_committed=True) for key, start in starts.items() if key not in ends or start[0] < ends[key]}
         self._ends, self._assigned_s, self._plan = ends, time.monotonic(), None
         self._ready.clear()
         for session in self._sessions.values():
@@ -196,9 +202,7 @@ class Fetcher:
         if code not in PASSING_CODES and code != Code.OFFSET_OUT_OF_RANGE:
             raise Refused(code, f"{key.topic}: {error_of(code)}")
         # A group has read from a later leader than this one. If no broker knows a later one, its offsets are from another cluster.
-        seems_deposed = (
-            NO_LEADER_EPOCH < leader.epoch < max(position.epoch, position.committed_epoch) and time.monotonic() - self._assigned_s < DOUBT_S
-        )
+        seems_deposed = NO_LEADER_EPOCH < leader.epoch < position.epoch and time.monotonic() - self._assigned_s < DOUBT_S
         if code in PASSING_CODES or seems_deposed:
             self._leaders.forget(key)
             self._plan = None
@@ -214,11 +218,11 @@ class Fetcher:
     def _advance(self, key: TopicPartition, position: Position, item: Any) -> None:
         diverging = item.diverging_epoch
         if diverging is not None and diverging.end_offset >= 0:
-            if diverging.end_offset < position.offset:
-                self._move(key, None)
-                self._ready.append(Lost(key, diverging.end_offset))
-            else:
-                self._move(key, position._replace(epoch=NO_LEADER_EPOCH, is_new=True))
+            is_cut_off = diverging.end_offset < position.offset
+            is_lost = is_cut_off and not position.is_committed
+            self._move(key, None if is_lost else position._replace(epoch=NO_LEADER_EPOCH, is_new=True))
+            if is_cut_off:
+                self._ready.append(Lost(key, diverging.end_offset) if is_lost else Doubted(key, position.offset, diverging.end_offset))
             return
         data = bytes(item.records or b"")
         try:

@@ -224,7 +224,7 @@ class Reader:
 
     def _note(self, fetched: Fetched | None) -> bool:
         """Return True if what was fetched has brought the reader forward."""
-        from .fetcher import End, Lost, Recreated
+        from .fetcher import Doubted, End, Lost, Recreated
 
         if fetched is None:
             return False
@@ -233,6 +233,12 @@ class Reader:
             if key in self._ended or fetched.offset < self._ends.get(key, 0):  # A new leader may report an earlier end for a moment.
                 return False
             self._ended.add(key)
+            return True
+        if isinstance(fetched, Doubted):
+            self._events.warn(
+                f"{key}: the log was cut off at offset {fetched.end} since the group's commit, or a client has committed a wrong leader epoch. "
+                f"The group continues at offset {fetched.offset}; reset it to {fetched.end} to read the records in between"
+            )
             return True
         self._ended.discard(key)
         if not isinstance(fetched, Lost | Recreated):

@@ -78,6 +78,10 @@ class ShareFetcher:
             self._member.close()
 
     @property
+    def was_assigned(self) -> bool:
+        return bool(self._sessions)
+
+    @property
     def trouble(self) -> str | None:
         """Why there may be records although none arrive."""
         if self._member.failure is not None:
@@ -142,7 +146,8 @@ class ShareFetcher:
             "topics": _by_topic({place: {} for place in sorted(session.places - sent)}),
             "forgotten_topics_data": [{"topic_id": topic_id, "partitions": numbers} for topic_id, numbers in forgotten.items()],
         }
-        if count_max is not None and count_max < RECORDS_PER_FETCH:
+        if count_max is not None:
+            count_max = min(count_max, RECORDS_PER_FETCH)
             fields |= {"max_records": count_max, "batch_size": count_max, "share_acquire_mode": RECORD_LIMIT}
         self._ask(address, ApiKey.SHARE_FETCH, fields)
 

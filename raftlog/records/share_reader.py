@@ -11,7 +11,7 @@ from raftlog.client.errors import Refused, Unreachable
 from raftlog.client.session import Session
 from raftlog.codes import Code
 
-from .reader import POLL_S, SILENCE_S_MAX, Events
+from .reader import MESSAGES_PER_POLL_MAX, POLL_S, SILENCE_S_MAX, Events
 from .text import Consumed
 
 if TYPE_CHECKING:
@@ -46,10 +46,10 @@ class ShareReader:
         from .acquired import ACCEPTED, REJECTED, RELEASED
 
         kind = {ACCEPT: ACCEPTED, RELEASE: RELEASED, REJECT: REJECTED}[answer]
-        yielded = 0
+        yielded = gaps = 0  # A broker also counts offsets without a record. `gaps` more are asked for while it delivers only those.
         quiet_s_max = math.inf if follow else JOIN_S_MAX
-        while yielded != count and (delivery := self._next(quiet_s_max, count and count - yielded)) is not None:
-            before, polled_s = yielded, time.monotonic()
+        while yielded != count and (delivery := self._next(quiet_s_max, count and count - yielded + gaps)) is not None:
+            before, polled_s, is_finished = yielded, time.monotonic(), False
             try:
                 for part in delivery.parts.values():
                     for record in part.records():
@@ -59,19 +59,23 @@ class ShareReader:
                             break
                     if yielded == count:
                         break
+                is_finished = True
             finally:  # Also if the caller has stopped early.
                 self._events.flush()
                 failure = self._fetcher.acknowledge(delivery, kind)
+                has_lost_locks = isinstance(failure, Refused) and failure.code == Code.INVALID_RECORD_STATE
+                busy_s = time.monotonic() - polled_s
+                is_too_slow = is_finished and has_lost_locks and busy_s >= LOCK_S_MIN  # A new leader has no locks either.
+                if failure is not None and yielded > before and not is_too_slow:
+                    self._events.warn(f"group {self._group}: {yielded - before} records may come again, as their acknowledgement failed: {failure}")
             if problem := next((part.problem for part in delivery.parts.values() if part.problem), None):
                 raise problem
-            has_lost_locks = isinstance(failure, Refused) and failure.code == Code.INVALID_RECORD_STATE
-            if has_lost_locks and (busy_s := time.monotonic() - polled_s) >= LOCK_S_MIN:  # A new leader has no locks either.
+            if is_too_slow:
                 self._events.too_slow(
                     f"group {self._group}: {yielded - before} records of one fetch took {busy_s:.0f} s, and their locks ran out, so they are "
                     "delivered again. Raise the group's share.record.lock.duration.ms, or lower share.partition.max.record.locks"
                 )
-            elif failure is not None and yielded > before:
-                self._events.warn(f"group {self._group}: {yielded - before} records may come again, as their acknowledgement failed: {failure}")
+            gaps = 0 if yielded > before else min(2 * gaps + 1, MESSAGES_PER_POLL_MAX)
             if yielded > before:
                 if answer == RELEASE and not may_repeat:
                     return
@@ -89,4 +93,6 @@ class ShareReader:
                 quiet_s += time.monotonic() - began_s
             elif (failing_s := failing_s + time.monotonic() - began_s) > SILENCE_S_MAX and quiet_s_max < math.inf:
                 raise Unreachable(f"group {self._group}: {trouble}; no record arrived for {SILENCE_S_MAX:.0f} s")
+        if not self._fetcher.was_assigned:
+            raise Unreachable(f"group {self._group} has assigned no partition for {quiet_s_max:.0f} s: is __share_group_state available?")
         return None

@@ -19,7 +19,7 @@ from raftlog import Admin, ClientError, NotFound, Unreachable
 from raftlog.client.session import Session
 from raftlog.codes import ApiKey
 from raftlog.ids import TopicPartition
-from raftlog.records import fetcher, membership, reader, share_reader, unpacking
+from raftlog.records import fetcher, membership, reader, share_fetcher, share_reader, unpacking
 from raftlog.records.reader import Events, Reader, Selection
 from raftlog.records.record import Record
 from raftlog.testing import Cluster
@@ -181,10 +181,27 @@ def test_a_count_does_not_use_up_the_deliveries_of_other_records(cluster: Cluste
     assert [values(admin.consume("counted", share_group="counted", count=1)) for _ in range(4)] == [[b"a"], [b"b"], [b"c"], [b"d"]]
 
 
-def test_a_failed_acknowledgement_is_reported(cluster: Cluster, admin: Admin) -> None:
-    shared(cluster, admin, "unconfirmed")
+def test_a_large_count_does_not_use_them_up_either(cluster: Cluster, admin: Admin, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(share_fetcher, "RECORDS_PER_FETCH", 1)
+    shared(cluster, admin, "large-count", **{"share.delivery.count.limit": "2"})
+    assert [values(admin.consume("large-count", share_group="large-count", count=1)) for _ in range(3)] == [[b"a"], [b"b"], [b"c"]]
+
+
+def test_a_share_group_that_assigns_nothing_is_not_an_empty_topic(cluster: Cluster, admin: Admin, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(share_reader, "JOIN_S_MAX", 0.1)
+    monkeypatch.setattr(share_fetcher.ShareMembership, "assignment", lambda _: frozenset())
+    shared(cluster, admin, "unassigned")
+    with pytest.raises(Unreachable, match="has assigned no partition"):
+        values(admin.consume("unassigned", share_group="unassigned"))
+
+
+@pytest.mark.parametrize("count", [2, None], ids=["at the end", "after a break"])
+def test_a_failed_acknowledgement_is_reported(cluster: Cluster, admin: Admin, count: int | None) -> None:
+    shared(cluster, admin, name := f"unconfirmed-{count}")
+    records = admin.consume(name, share_group=name, count=count)
     with cluster.fail("ShareAcknowledge", error="NOT_LEADER_OR_FOLLOWER"), pytest.warns(RuntimeWarning, match="2 records may come again"):
-        assert values(admin.consume("unconfirmed", share_group="unconfirmed", count=2)) == [b"a", b"b"]
+        assert values(records, 3)[:2] == [b"a", b"b"]
+        records.close()
 
 
 def test_fetches_that_fail_are_not_the_end_of_a_share_group(cluster: Cluster, admin: Admin, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -209,8 +226,9 @@ def commit(cluster: Cluster, name: str, offset: int, leader_epoch: int) -> None:
 def test_a_group_with_an_offset_beyond_the_end_starts_again_with_a_warning(cluster: Cluster, admin: Admin) -> None:
     shared(cluster, admin, "beyond")
     commit(cluster, "beyond", 100, 0)
-    with pytest.warns(RuntimeWarning, match="beyond-0: the group's offset is not in the partition; continuing at the start"):
+    with pytest.warns(RuntimeWarning) as warned:
         assert len(values(admin.consume("beyond", group="beyond"))) == 5
+    assert str(warned[-1].message) == "beyond-0: the group's offset is not in the partition; continuing at the start"
 
 
 def test_a_group_waits_for_a_slow_coordinator(cluster: Cluster, admin: Admin, monkeypatch: pytest.MonkeyPatch) -> None:
