@@ -264,6 +264,13 @@ class Decisions:
             self._log.resign(self._epoch)
 
 
+def confirmed(decide: Decide, image: MetadataImage) -> Deciding[r.MetadataRecord, Any]:
+    """Commit a record even if nothing changes. A controller that is cut off, and was replaced, then can't report success from its old image."""
+    decided = decide(image)
+    decision = decided if isinstance(decided, Decision) else (yield from decided)
+    return decision if decision.records else Decision([r.NoOpRecord()], decision.reply)
+
+
 def _encode(records: Sequence[r.MetadataRecord], *, metadata_version: int) -> Generator[None, None, list[bytes]]:
     """Encode records, as a metadata transaction if they do not fit into one entry. Raises RecordListTooLarge."""
     encoded: list[bytes] = []

@@ -92,6 +92,11 @@ def test_runs_that_once_failed(name: str) -> None:
 
 
 @pytest.mark.long
+def test_a_controller_that_is_cut_off_does_not_confirm_that_a_config_is_deleted() -> None:
+    assert not simulate(300147563, faults_until_s=4).problems
+
+
+@pytest.mark.long
 def test_a_seed_gives_the_same_trace_in_every_process() -> None:
     """The trace must not depend on the order of sets, on object addresses, or on what ran before in the process."""
     environment = {**os.environ, "PYTHONHASHSEED": "0"}

@@ -81,5 +81,5 @@ def _delete(image: MetadataImage, request: Fields, *, settings: Settings) -> Dec
     return acls.decide_delete_acls(image, request)
 
 
-CREATE_ACLS: Final = Api(ApiKey.CREATE_ACLS, (1, 3), needs=Operation.ALTER, decided_by=_create, visible=_granted)
-DELETE_ACLS: Final = Api(ApiKey.DELETE_ACLS, (1, 3), needs=Operation.ALTER, decided_by=_delete, visible=_revoked)
+CREATE_ACLS: Final = Api(ApiKey.CREATE_ACLS, (1, 3), needs=Operation.ALTER, decided_by=_create, states="creations", visible=_granted)
+DELETE_ACLS: Final = Api(ApiKey.DELETE_ACLS, (1, 3), needs=Operation.ALTER, decided_by=_delete, states="filters", visible=_revoked)

@@ -89,5 +89,6 @@ ALTER_CLIENT_QUOTAS: Final = Api(
     (0, 1),
     needs=Operation.ALTER_CONFIGS,
     decided_by=quotas.decide_alter_client_quotas,
+    states="entries",
     visible=_with_quotas,
 )

@@ -240,6 +240,7 @@ ALTER_CONFIGS: Final = Api(
     (0, 2),
     needs=guards.alter_configs,
     decided_by=configs.decide_alter_configs,
+    states="resources",
     visible=partial(_altered, incremental=False),
 )
 INCREMENTAL_ALTER_CONFIGS: Final = Api(
@@ -247,6 +248,7 @@ INCREMENTAL_ALTER_CONFIGS: Final = Api(
     (0, 1),
     needs=guards.alter_configs,
     decided_by=configs.decide_incremental_alter_configs,
+    states="resources",
     visible=partial(_altered, incremental=True),
 )
 

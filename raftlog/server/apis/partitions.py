@@ -30,7 +30,11 @@ class ElectionHandlers:
 
 
 ALTER_PARTITION_REASSIGNMENTS: Final = Api(
-    ApiKey.ALTER_PARTITION_REASSIGNMENTS, (0, 1), needs=Operation.ALTER, decided_by=reassignments.decide_alter_partition_reassignments
+    ApiKey.ALTER_PARTITION_REASSIGNMENTS,
+    (0, 1),
+    needs=Operation.ALTER,
+    decided_by=reassignments.decide_alter_partition_reassignments,
+    states="topics",
 )
 LIST_PARTITION_REASSIGNMENTS: Final = Api(
     ApiKey.LIST_PARTITION_REASSIGNMENTS, (0, 0), needs=Operation.DESCRIBE, decided_by=reassignments.decide_list_partition_reassignments

@@ -88,6 +88,7 @@ class Api(Struct, frozen=True, eq=False):
     needs: Needs  # Permissions. OPEN if everybody may send it, or if its handler checks for itself.
     on: Listeners = Listeners.BROKER  # Controllers also serve what they decide.
     decided_by: Decider | None = None  # By the active controller: brokers forward it.
+    states: str = ""  # The field whose items succeed if nothing has to change. The controller must then prove that it is still the active one.
     is_described: bool = False  # The active controller answers it from its own state: brokers forward it, too.
     visible: Visible | None = None  # A broker answers once its own metadata shows the change.
     repeated: Repetition | None = None

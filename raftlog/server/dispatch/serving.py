@@ -9,6 +9,7 @@ from inspect import signature
 
 from raftlog.config.node import Endpoint, Settings
 from raftlog.controller.controller import Controller
+from raftlog.controller.decisions import confirmed
 from raftlog.core.controller.tokens import TokenContext
 from raftlog.environment import Environment
 from raftlog.ids import NodeId
@@ -141,7 +142,9 @@ def decide_by(controller: Controller, settings: Settings, environment: Environme
         def handle(context: RequestContext, request: Fields) -> Reply:
             sender = TokenContext(context.principal, settings, environment.clock.wall_ms())
             known = {"settings": settings, "chance": environment.random, "context": sender}
-            return controller.submit(partial(decide, request=request, **{name: known[name] for name in known.keys() & wanted}))
+            deciding = partial(decide, request=request, **{name: known[name] for name in known.keys() & wanted})
+            is_change = api.states and getattr(request, api.states) and not getattr(request, "validate_only", False)  # Denied items are gone.
+            return controller.submit(partial(confirmed, deciding) if is_change else deciding)
 
         return handle
 
