@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import partial
 from typing import Any, Final
 
 from raftlog.config.node import Settings
 from raftlog.controller.controller import Controller
+from raftlog.controller.decisions import confirmed
 from raftlog.core.controller import features
 from raftlog.core.metadata.features import KRAFT_VERSION_FEATURE
 from raftlog.core.metadata.image import MetadataImage
@@ -68,5 +70,6 @@ class FeatureHandlers:
                 if error.code is ErrorCode.not_controller:
                     raise
                 return {"error_code": error.code, "error_message": str(error), "results": ()}
-        reply: Mapping[str, Any] = await self._controller.submit(lambda image: decide(image, validate_only=request.validate_only))
+        deciding = partial(decide, validate_only=request.validate_only)
+        reply: Mapping[str, Any] = await self._controller.submit(deciding if request.validate_only else partial(confirmed, deciding))
         return reply
