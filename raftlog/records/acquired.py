@@ -71,6 +71,17 @@ class Acquired:
         else:
             runs.append(Run(record.offset, record.offset + 1, is_handled=True))
 
+    def hole_size(self) -> int:
+        """If the acquired offsets had no record, return how many more are known to have none. Compaction leaves such holes."""
+        if any(self._runs) or self._unread < (end := self._ranges[-1][1]):
+            return 0
+        batches = Batches(self._key, self._data, end)
+        try:
+            following = next(batches.checked(), None)
+        except ClientError:
+            return 0
+        return (batches.offset if following is None else following.offset) - end
+
     def acknowledgements(self, kind: int) -> list[dict[str, Any]]:
         """Return the batches of a ShareAcknowledge: `kind` for the handled records, and a release for the others."""
         found = []

@@ -221,7 +221,7 @@ class Fetcher:
             is_cut_off = diverging.end_offset < position.offset
             is_lost = is_cut_off and not position.is_committed
             self._move(key, None if is_lost else position._replace(epoch=NO_LEADER_EPOCH, is_new=True))
-            if is_cut_off:
+            if is_lost or (is_cut_off and position.offset <= item.high_watermark):  # Otherwise the next answer says that it is out of range.
                 self._ready.append(Lost(key, diverging.end_offset) if is_lost else Doubted(key, position.offset, diverging.end_offset))
             return
         data = bytes(item.records or b"")

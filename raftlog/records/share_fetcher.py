@@ -61,6 +61,7 @@ class ShareFetcher:
         self._asking: dict[Address, float] = {}  # When each open request was sent.
         self._empty_count = 0  # Fetches without records in a row.
         self._failures: dict[Address, ClientError] = {}  # Of the brokers whose last request has failed.
+        self._holes: dict[SharePlace, int] = {}  # How many of the next offsets have no record. A broker counts them as records.
         self._refusal: Refused | None = None  # It is raised after the records that the same answer has acquired.
         self._ready: deque[Delivery] = deque()
 
@@ -104,6 +105,7 @@ class ShareFetcher:
 
     def acknowledge(self, delivery: Delivery, kind: int) -> ClientError | None:
         """Give the handled records this answer, and release the others. Return the error if the broker has not confirmed that."""
+        self._holes |= {place: size for place, part in delivery.parts.items() if (size := part.hole_size())}
         items = {place: {"acknowledgement_batches": part.acknowledgements(kind)} for place, part in delivery.parts.items()}
         self._ask(delivery.address, ApiKey.SHARE_ACKNOWLEDGE, {"topics": _by_topic(items)})
         self._await([delivery.address], self._timeout_s)
@@ -134,6 +136,9 @@ class ShareFetcher:
             return
         session = self._sessions[address] = self._sessions.pop(address)
         sent, session.places = session.places if session.epoch else frozenset(), self._plan[address]
+        if count_max is not None and (place := next((place for place in self._holes if place in session.places), None)) is not None:
+            session.places = frozenset({place})  # Other partitions would deliver more than the caller wants.
+            count_max += self._holes.pop(place)
         forgotten: dict[Any, list[int]] = defaultdict(list)
         for topic_id, number in sent - session.places:
             forgotten[topic_id].append(number)

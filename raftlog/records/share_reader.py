@@ -11,7 +11,7 @@ from raftlog.client.errors import Refused, Unreachable
 from raftlog.client.session import Session
 from raftlog.codes import Code
 
-from .reader import MESSAGES_PER_POLL_MAX, POLL_S, SILENCE_S_MAX, Events
+from .reader import POLL_S, SILENCE_S_MAX, Events
 from .text import Consumed
 
 if TYPE_CHECKING:
@@ -46,9 +46,9 @@ class ShareReader:
         from .acquired import ACCEPTED, REJECTED, RELEASED
 
         kind = {ACCEPT: ACCEPTED, RELEASE: RELEASED, REJECT: REJECTED}[answer]
-        yielded = gaps = 0  # A broker also counts offsets without a record. `gaps` more are asked for while it delivers only those.
+        yielded = 0
         quiet_s_max = math.inf if follow else JOIN_S_MAX
-        while yielded != count and (delivery := self._next(quiet_s_max, count and count - yielded + gaps)) is not None:
+        while yielded != count and (delivery := self._next(quiet_s_max, count and count - yielded)) is not None:
             before, polled_s, is_finished = yielded, time.monotonic(), False
             try:
                 for part in delivery.parts.values():
@@ -75,7 +75,6 @@ class ShareReader:
                     f"group {self._group}: {yielded - before} records of one fetch took {busy_s:.0f} s, and their locks ran out, so they are "
                     "delivered again. Raise the group's share.record.lock.duration.ms, or lower share.partition.max.record.locks"
                 )
-            gaps = 0 if yielded > before else min(2 * gaps + 1, MESSAGES_PER_POLL_MAX)
             if yielded > before:
                 if answer == RELEASE and not may_repeat:
                     return

@@ -228,7 +228,7 @@ def test_a_group_with_an_offset_beyond_the_end_starts_again_with_a_warning(clust
     commit(cluster, "beyond", 100, 0)
     with pytest.warns(RuntimeWarning) as warned:
         assert len(values(admin.consume("beyond", group="beyond"))) == 5
-    assert str(warned[-1].message) == "beyond-0: the group's offset is not in the partition; continuing at the start"
+    assert [str(each.message) for each in warned] == ["beyond-0: the group's offset is not in the partition; continuing at the start"]
 
 
 def test_a_group_waits_for_a_slow_coordinator(cluster: Cluster, admin: Admin, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -44,3 +44,11 @@ def test_a_damaged_batch_is_released_and_reported(position: int, released: tuple
     expected = [(0, 1, REJECTED), (*released, RELEASED), (4, 5, REJECTED)][: 2 if released[1] == 5 else 3]
     assert [(each["first_offset"], each["last_offset"], *each["acknowledge_types"]) for each in acquired.acknowledgements(REJECTED)] == expected
     assert "the batch at offset 2 can't be read" in str(acquired.problem)
+
+
+@pytest.mark.parametrize(("end", "size"), [(3, 17), (20, 0), (21, 0)])
+def test_the_offsets_before_the_next_record_are_a_hole(end: int, size: int) -> None:
+    acquired = Acquired(TopicPartition("t", 0), batch(20, 2), [(2, end)])
+    for record in acquired.records():
+        acquired.handled(record)
+    assert acquired.hole_size() == size
