@@ -250,6 +250,7 @@ class BrokerLifecycle:
                 return
             except ApiError as error:
                 logger.info("the controller did not accept the heartbeat of this broker (%s): %s", self.state.value, error)
+                self._refused_ms = None  # The metadata can't explain a refusal while no controller answers.
                 wait_ms = pause_ms
                 pause_ms = min(2 * pause_ms, RETRY_PAUSE_MS_MAX)
             with contextlib.suppress(TimeoutError):

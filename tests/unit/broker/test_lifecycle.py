@@ -262,6 +262,17 @@ def test_an_unregistered_broker_that_was_not_heard_for_long_lets_a_successor_reg
     run(main())
 
 
+def test_an_outage_between_two_refusals_does_not_stop_a_broker() -> None:
+    async def main() -> None:
+        async with serving_broker() as (controller, broker):
+            broker.broker_epoch = 100  # The metadata has not reached the registration, so it explains nothing.
+            controller.codes = [ErrorCode.stale_broker_epoch, *[ErrorCode.request_timed_out] * 20, ErrorCode.stale_broker_epoch]
+            await asyncio.sleep(30)
+            assert not controller.codes and not controller.fatal
+
+    run(main())
+
+
 def test_a_broker_registers_again_if_the_controller_does_not_know_it() -> None:
     async def main() -> None:
         async with serving_broker() as (controller, broker):
