@@ -47,12 +47,21 @@ def test_rare_orders_of_events_raise_no_false_alarm(seed: int) -> None:
     assert not simulate(seed).problems
 
 
+RARER = {
+    "late advice": 7209,
+    "consent": 7502,
+    "twin without a quorum": 7909,
+    "snapshot": 8001,
+    "unregistered successor": 8018,
+    "failed creation": 9492,
+    "stale metadata and a dead voter": 11169,
+    "unregistered before an outage": 11498,
+    "empty twin": 11581,
+}
+
+
 @pytest.mark.soak
-@pytest.mark.parametrize(
-    "seed",
-    [7209, 7502, 7909, 8001, 8018, 9492],
-    ids=["late advice", "consent", "twin without a quorum", "snapshot", "unregistered successor", "failed creation"],
-)
+@pytest.mark.parametrize("seed", RARER.values(), ids=list(RARER))
 def test_rarer_orders_of_events_raise_no_alarm(seed: int) -> None:
     assert not simulate(seed).problems
 

@@ -98,7 +98,7 @@ class Operator(Nemesis):
         return not any(machine in self._held or machine in self._cluster.given_up for machine in machines)
 
     def _may_lose_all(self, machine: int) -> bool:
-        return not self._cluster.is_voter(machine) or not self._is_metadata_at_risk
+        return not self._cluster.is_voter(machine) or not (self._is_metadata_at_risk or self._cluster.with_stale_metadata - {machine})
 
     def _choose_disk(self, machine: int, chance: random.Random) -> str:
         return chance.choice(MOUNTS if self._may_lose_all(machine) else MOUNTS[1:])
@@ -116,11 +116,12 @@ class Operator(Nemesis):
 
     async def _bring_back(self, machine: int) -> None:
         """Start a node until it is back with all its logs. If it has a reason to complain, follow its advice."""
-        cluster, has_accepted = self._cluster, False
+        cluster, has_accepted, was_stale = self._cluster, False, False
         self._held.add(machine)
         while not (cluster.has_its_vote(machine) and cluster.is_current(machine)) or cluster.lacks_logs(machine):
             if machine not in cluster.running:
                 if machine in cluster.may_end:
+                    was_stale |= f"{METADATA_LOG} away" in cluster.last_words.get(machine, "")
                     self._follow_advice(machine, cluster.last_words.get(machine, ""))
                 cluster.start(machine)
                 has_accepted = False
@@ -129,6 +130,8 @@ class Operator(Nemesis):
             await asyncio.sleep(RETRY_S)
         self._held.discard(machine)
         cluster.failed_to_create.discard(machine)
+        if was_stale:
+            cluster.with_stale_metadata.discard(machine)
         cluster.may_end.discard(machine)
 
     def _follow_advice(self, machine: int, refusal: str) -> None:

@@ -45,6 +45,7 @@ class Losses:
         self._harmed: set[bytes] = set()  # A fault took one of the copies that an acknowledgement may have counted.
         self.consents: set[Place] = set()  # The operator has asked for an unclean election while replicas may have been away.
         self.deceived: set[Place] = set()  # A copy of a running node's disk has stood in for it. No node can tell that from a crash.
+        self.displaced: set[int] = set()  # A twin has registered in the place of these nodes. Elections could not see their real disks then.
         self.snapshot_epochs = Counter[str]()  # By partition: the last leader epoch in a loaded metadata snapshot, which has no elections.
         self.deleted_topics: set[uuid.UUID] = set()
         self.deleted_below: defaultdict[Place, int] = defaultdict(int)
@@ -85,6 +86,7 @@ class Losses:
         """Return the problems. `read` is what a consumer got from each partition."""
         aside = [(node_id, path, values, content) for node_id, content in self._disks() for path, values in content.aside.items()]
         kept = set().union(*(values for _, _, values, _ in aside))
+        out_of_reach = self._gone_from_logs.union(*(values for node_id, _, values, _ in aside if node_id in self.displaced))
         readable = {(place, record) for place, records in read.items() for record in records}
         wrong: defaultdict[tuple[str, Place], list[int]] = defaultdict(list)
         for place, records in read.items():
@@ -98,7 +100,7 @@ class Losses:
                 continue
             if value not in kept:
                 wrong[LOST, place].append(offset)
-            elif place not in self.consents | self.deceived and value not in self._gone_from_logs:
+            elif place not in self.consents | self.deceived and value not in out_of_reach:
                 wrong[UNREADABLE, place].append(offset)
         problems = [f"{kind}: {len(offsets)} of {place}, at offsets {min(offsets)} to {max(offsets)}" for (kind, place), offsets in wrong.items()]
         for node_id, path, values, content in aside if are_elections_clean else ():

@@ -255,7 +255,6 @@ class Machines(FragileCluster):
             return
         self.note(f"node {machine} ends: {reason}")
         if machine in self.with_stale_metadata and "knows a newer metadata log" in reason:
-            self.with_stale_metadata.discard(machine)
             self.may_end.add(machine)
         if any(f"has registered as broker {node_of(machine)}, at 127.0.0.1:{self.port_of(twin)}." in reason for twin in self.twins):
             self.may_end.add(machine)  # Without a quorum, it learns that only after the twin is gone.

@@ -22,7 +22,7 @@ from tests.simulation.cluster.checkers import same_images
 from tests.simulation.cluster.operating.commands import ORDERS, PAIRS, UNCLEAN, Commands
 from tests.simulation.cluster.operating.events import Operator, until
 from tests.simulation.cluster.operating.losses import Place
-from tests.simulation.cluster.operating.machines import Machines
+from tests.simulation.cluster.operating.machines import Machines, node_of
 from tests.simulation.cluster.operating.plans import OperatorPlan, plan
 from tests.simulation.cluster.operating.segments import Stored
 from tests.simulation.cluster.operating.traffic import Reader, Writer
@@ -177,6 +177,8 @@ class Run:
             return
         before, known = cluster.places(), cluster.newest.brokers
         restarted = {node_id for node_id, broker in image.brokers.items() if node_id in known and known[node_id].epoch != broker.epoch}
+        ports = {end.port for broker in image.brokers.values() for end in broker.endpoints.values()}
+        cluster.losses.displaced |= {node_of(twin) for twin in cluster.twins if cluster.port_of(twin) in ports}
         for place, state in cluster.places(image).items():
             if place not in self._writers:
                 self._writers[place] = cluster.loop.create_task(Writer(cluster, place).run(), context=contextvars.Context())
