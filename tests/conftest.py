@@ -99,6 +99,23 @@ def own_configuration(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None
         yield
 
 
+# librdkafka writes to standard error from its own threads. The clients of raftlog's commands have another name.
+LOG_OF_OTHER_CLIENT = re.compile(r"%\d\|[\d.]+\|\w+\|(?!raftlog)[^\n]*\n")
+
+
+@pytest.fixture
+def capfd(capfd: pytest.CaptureFixture[str]) -> Iterator[pytest.CaptureFixture[str]]:
+    """As pytest's, without what the clients of earlier tests log until they are collected."""
+    read = capfd.readouterr
+
+    def read_own() -> Any:
+        captured = read()
+        return captured._replace(err=LOG_OF_OTHER_CLIENT.sub("", captured.err))
+
+    with mock.patch.object(capfd, "readouterr", read_own):
+        yield capfd
+
+
 # The files that take longest, in this order.
 LONGEST = ["test_matrix.py", "test_readme.py", "test_kafka_and_back.py", "test_streams.py", "test_cli.py", "test_chaos.py"]
 
