@@ -20,6 +20,7 @@ from tests.in_process import run_here
 from tests.waiting import WAIT_S, catch_up
 
 TIMEOUT_S: Final = WAIT_S
+LETTERS: Final = str.maketrans("0123456789", "ghjkmpqvwx")  # Tests look for numbers in outputs that also have random names.
 LIBRDKAFKA_LOG: Final = re.compile(r"^%\d\|.*\n", re.MULTILINE)  # Clients of earlier tests may still run in this process.
 OUTSIDE_VARIABLE: Final = "CLI_BOOTSTRAP_SERVERS"  # The address of an existing cluster with at least three brokers, such as Apache Kafka.
 
@@ -125,7 +126,7 @@ class CommandLine:
 
 def unique(name: str) -> str:
     """Return a name that no other test uses."""
-    return f"{name}-{uuid.uuid4().hex[:8]}"
+    return f"{name}-{uuid.uuid4().hex[:8].translate(LETTERS)}"
 
 
 def produce(cluster: Served, topic: str, partitions: dict[int, int], *, first_ms: int = 0, size: int = 1) -> None:

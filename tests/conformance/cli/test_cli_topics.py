@@ -85,7 +85,7 @@ def test_delete_records(cli: CommandLine, tmp_path: Path) -> None:
         assert cli.errors("topics", *words, str(plan)) == [f"{plan}: {topic} has no partition -1"]
     cli("topics", "delete-records", topic, "--before", "2100-01-01")
     cli("topics", "delete-records", topic, "--before", "9999-12-31T23:59:59-12:00")
-    assert cli("topics", "delete-records", topic, "--all").count("20") == 3
+    assert cli("topics", "delete-records", topic, "--all").split().count("20") == 3
     assert cli.errors("topics", "delete-records", "nowhere", "--all") == ["no such topic: 'nowhere'"]
 
 
