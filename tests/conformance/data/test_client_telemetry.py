@@ -82,7 +82,7 @@ def test_telemetry_is_offered_only_while_there_is_a_subscription(raftlog_cluster
     assert printed() == ""
     assert subscribe(cluster, "all", metrics="*") == 0
     wait_for(lambda: offers_telemetry(cluster), "telemetry is offered")
-    assert "Telemetry" in printed()
+    wait_for(lambda: "Telemetry" in printed(), "the line is printed")  # A program may end before its client has asked.
 
 
 @pytest.mark.parametrize("codec", list(Compression))
