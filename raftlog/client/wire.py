@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from .login import ClientLogin
 
 API_VERSIONS_VERSION: Final = 3
-RENEWAL_SHARE: Final = 0.7  # Of the lifetime of a session. The last request before the renewal must also end in time.
+RENEWAL_SHARE: Final = 0.7  # A login is renewed after this share of its lifetime, so that the last request still ends in time.
 RESPONSE_BYTES_MAX: Final = 100 * 1024 * 1024
 ALLOW: Final = "an administrator can allow it with `raftlog acls allow`"
 MEANINGS: Final[Mapping[int, str]] = {  # Where Kafka's name of an error does not help.

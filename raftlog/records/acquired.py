@@ -34,7 +34,7 @@ class Acquired:
     """`ranges` has the first offset and the end of each acquired range, in order. The batches may also have records of other members."""
 
     def __init__(self, key: TopicPartition, data: bytes, ranges: Sequence[tuple[int, int]]) -> None:
-        self.problem: ClientError | None = None  # That of the first batch that could not be read.
+        self.problem: ClientError | None = None  # The error of the first batch that could not be read.
         self._key, self._data, self._ranges = key, data, ranges
         self._runs: list[list[Run]] = [[] for _ in ranges]
         self._index = 0  # The range of the current record.

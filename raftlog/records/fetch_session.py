@@ -19,8 +19,8 @@ class Position(NamedTuple):
     """Where a reader is in a partition."""
 
     offset: int  # EARLIEST or LATEST until the leader has told the offset.
-    epoch: int = NO_LEADER_EPOCH  # That of the last batch. With it, a new leader tells if the log was cut off.
-    topic_id: TopicId = NO_UUID  # Of the topic that the offset belongs to, if that is known.
+    epoch: int = NO_LEADER_EPOCH  # The leader epoch of the last batch. A new leader uses it to detect a truncation.
+    topic_id: TopicId = NO_UUID  # The id of the topic that the offset belongs to, if it is known.
     is_new: bool = True  # The leader has not answered for this position yet.
     is_committed: bool = False  # True if the epoch is from a group's commit. Some clients commit wrong ones.
 

@@ -25,7 +25,7 @@ from .leaders import DOUBT_S, PASSING_CODES, SLOW_S, Leader, Leaders
 from .links import Address, Links, Request
 from .unpacking import Batches, complete_batches, unreadable
 
-ANSWERS_BYTES_MAX: Final = 64 * 1024 * 1024  # Of all brokers together.
+ANSWERS_BYTES_MAX: Final = 64 * 1024 * 1024  # The limit for the responses of all brokers together.
 SESSION_CODES: Final = frozenset({Code.FETCH_SESSION_ID_NOT_FOUND, Code.INVALID_FETCH_SESSION_EPOCH, Code.FETCH_SESSION_TOPIC_ID_ERROR})
 
 

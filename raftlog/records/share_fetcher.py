@@ -35,7 +35,7 @@ DENIED_CODES: Final = frozenset({Code.GROUP_AUTHORIZATION_FAILED, Code.TOPIC_AUT
 
 @dataclass(slots=True)
 class ShareSession:
-    epoch: int = 0  # That of the next request. 0 opens the session.
+    epoch: int = 0  # The epoch of the next request. 0 opens the session.
     places: frozenset[SharePlace] = field(default_factory=frozenset)
 
 
@@ -60,7 +60,7 @@ class ShareFetcher:
         self._sessions: dict[Address, ShareSession] = {}  # The broker that was asked last is at the end.
         self._asking: dict[Address, float] = {}  # When each open request was sent.
         self._empty_count = 0  # Fetches without records in a row.
-        self._failures: dict[Address, ClientError] = {}  # Of the brokers whose last request has failed.
+        self._failures: dict[Address, ClientError] = {}  # The error of each broker whose last request has failed.
         self._holes: dict[SharePlace, int] = {}  # How many of the next offsets have no record. A broker counts them as records.
         self._refusal: Refused | None = None  # It is raised after the records that the same answer has acquired.
         self._ready: deque[Delivery] = deque()

@@ -32,7 +32,7 @@ class ShareMembership:
     def __init__(self, session: Session, group: str, topics: Sequence[str]) -> None:
         self.ids = {"group_id": group, "member_id": base64.urlsafe_b64encode(uuid.uuid4().bytes).decode().rstrip("=")}
         self._session, self._group, self._topics = session, group, topics
-        self.failure: ClientError | None = None  # That of the last heartbeat.
+        self.failure: ClientError | None = None  # The error of the last heartbeat.
         self._epoch = JOINING
         self._assigned: frozenset[SharePlace] = frozenset()
         self._error: Exception | None = None

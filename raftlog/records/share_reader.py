@@ -81,7 +81,7 @@ class ShareReader:
                 quiet_s_max = math.inf if follow else self._session.timeout_s
 
     def _next(self, quiet_s_max: float, count_max: int | None) -> Delivery | None:
-        """Return the next records, or None if the leaders have had none for so long. Raises ClientError, Unreachable."""
+        """Return the next records, or None if the leaders have had none for `quiet_s_max`. Raises ClientError, Unreachable."""
         quiet_s = failing_s = 0.0
         while quiet_s < quiet_s_max:
             began_s = time.monotonic()

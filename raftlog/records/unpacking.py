@@ -27,8 +27,8 @@ from raftlog.protocol.compression import decompress_bounded
 from .old_formats import message_size_at, old_records
 from .text import Consumed, Headers
 
-BATCH_BYTES_MAX: Final = 100_000_000  # Of a compressed batch when it is unpacked. librdkafka has the same limit for zstd.
-HEADERS_MAX: Final = 100_000  # Of a record, as in librdkafka. An empty one has 2 bytes in a batch, and 80 in memory.
+BATCH_BYTES_MAX: Final = 100_000_000  # The limit for a compressed batch when it is unpacked. librdkafka has the same limit for zstd.
+HEADERS_MAX: Final = 100_000  # The limit for one record, as in librdkafka. An empty header has 2 bytes in a batch, and 80 in memory.
 SMALL: Final = tuple((byte >> 1) ^ -(byte & 1) for byte in range(0x80))  # The values of the varints of one byte.
 
 
@@ -68,7 +68,7 @@ class Batches:
         self.key = key
         self.offset = start  # Where the current batch begins, or `start` if that is later.
         self.end_offset = start  # Where it ends.
-        self.leader_epoch = -1  # That of the current batch.
+        self.leader_epoch = -1  # The leader epoch of the current batch.
         self._data, self._aborted = data, aborted
 
     def checked(self, end: int | None = None) -> Iterator[Consumed]:
