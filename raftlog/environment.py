@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import random
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import AsyncIterable, AsyncIterator, Callable, Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple, Protocol, TypeAlias
 
@@ -250,6 +250,41 @@ class Files(Protocol):
         """Lock a file exclusively, and return the function that unlocks it. Raises StorageError if another process has it."""
 
 
+class StoredObject(NamedTuple):
+    key: str
+    size_bytes: int
+
+
+class ObjectStore(Protocol):
+    """The store of the archive: a bucket or a directory. Keys are paths with `/`. Every failure is a StoreError without credentials.
+
+    An object appears as a whole, and is durable when its write returns. After an error or a cancellation it may still appear.
+    """
+
+    async def put(self, key: str, content: Buffer) -> None:
+        """Write a small object. An existing one is replaced."""
+
+    async def put_parts(self, key: str, parts: AsyncIterable[Buffer]) -> None:
+        """Write a large object with bounded memory. If `parts` raises an error, so does this, and no object appears."""
+
+    async def create(self, key: str, content: Buffer) -> bool:
+        """Write a small object, unless it exists. Of several callers at most one gets True."""
+
+    async def get(self, key: str, *, start: int = 0, end: int | None = None) -> Buffer:
+        """Return the bytes from `start` to `end`, fewer at the end of the object. Raises ObjectMissing."""
+
+    async def size(self, key: str) -> int:
+        """Raises ObjectMissing."""
+
+    def list(self, prefix: str) -> AsyncIterator[StoredObject]:
+        """Yield all objects below a prefix, in any order. The prefix is empty or ends with `/`."""
+
+    async def delete(self, keys: Sequence[str]) -> None:
+        """Delete those of the objects that exist, in any order."""
+
+    async def close(self) -> None: ...
+
+
 class Network(Protocol):
     """The part of asyncio's transports that raftlog uses."""
 
@@ -285,3 +320,4 @@ class Environment:
     random: random.Random
     files: Files
     network: Network
+    store: Callable[[str], ObjectStore] | None = None  # Opens the archive with a URL. None: those of `storage/stores`.

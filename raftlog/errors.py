@@ -47,6 +47,18 @@ class WrongDirectory(StorageError):
     """A log directory belongs to another cluster or node, another node uses it, or it is given twice. The node does not start."""
 
 
+class StoreError(RaftlogError):
+    """The archive can't be used now. This is an outage: it says nothing about the records there, or about the local disks."""
+
+
+class ObjectMissing(StoreError):
+    """An object was not found. So is every object of a bucket that is missing, or of a drive that is not mounted."""
+
+
+class ObjectDamaged(StoreError):
+    """An object of the archive has the wrong content. The message names it."""
+
+
 class FilesHeld(RaftlogError):
     """Files can't be changed now, for example because they are open somewhere on Windows. Nothing was changed: try again later."""
 

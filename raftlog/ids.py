@@ -30,6 +30,7 @@ METADATA_TOPIC_ID: Final = uuid.UUID(int=1)
 GROUP_METADATA_TOPIC: Final = "__consumer_offsets"
 TRANSACTION_STATE_TOPIC: Final = "__transaction_state"
 SHARE_STATE_TOPIC: Final = "__share_group_state"
+REMOTE_METADATA_TOPIC: Final = "__remote_log_metadata"  # As in Kafka, the protocol treats it like a topic of clients.
 INTERNAL_TOPICS: Final = frozenset({GROUP_METADATA_TOPIC, TRANSACTION_STATE_TOPIC, SHARE_STATE_TOPIC})
 
 MACHINE_SETTING: Final = "broker.machine"

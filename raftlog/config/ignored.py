@@ -33,20 +33,20 @@ group.streams.assignor.offload.enable group.streams.topology.description.plugin.
 internal.metadata.delete.delay.millis internal.metadata.log.segment.bytes
 internal.metadata.max.batch.size.in.bytes kafka.metrics.polling.interval.secs kafka.metrics.reporters leader.imbalance.per.broker.percentage
 leader.replication.throttled.replicas* local.retention.bytes* local.retention.ms* log.cleaner.io.buffer.load.factor* log.cleaner.io.buffer.size*
-log.cleaner.threads* log.dir.failure.timeout.ms log.flush.start.offset.checkpoint.interval.ms log.initial.task.delay.ms log.local.retention.bytes*
-log.local.retention.ms* log.remote.copy.lag.bytes* log.remote.copy.lag.ms* max.compaction.lag.ms* max.connection.creation.rate*
+log.cleaner.threads* log.dir.failure.timeout.ms log.flush.start.offset.checkpoint.interval.ms log.initial.task.delay.ms
+max.compaction.lag.ms* max.connection.creation.rate*
 max.decompressed.message.bytes* max.message.bytes* message.timestamp.after.max.ms*
 message.timestamp.before.max.ms* message.timestamp.type* metadata.log.max.snapshot.interval.ms metadata.log.segment.bytes metadata.log.segment.ms
 metadata.max.idle.interval.ms metadata.max.retention.bytes metadata.max.retention.ms metric.reporters* metrics.num.samples metrics.recording.level
 metrics.sample.window.ms min.cleanable.dirty.ratio* min.compaction.lag.ms* num.io.threads* num.network.threads* num.replica.alter.log.dirs.threads
 num.replica.fetchers* offsets.commit.timeout.ms offsets.load.buffer.size offsets.topic.compression.codec preallocate* principal.builder.class*
 producer.id.expiration.check.interval.ms producer.purgatory.purge.interval.requests queued.max.request.bytes queued.max.requests
-remote.copy.lag.bytes* remote.copy.lag.ms* remote.fetch.max.wait.ms* remote.list.offsets.request.timeout.ms*
+remote.copy.lag.bytes* remote.copy.lag.ms*
 remote.log.copy.disable* remote.log.delete.on.disable* remote.log.index.file.cache.total.size.bytes* remote.log.index.file.cache.ttl.ms
-remote.log.manager.copier.thread.pool.size* remote.log.manager.copy.max.bytes.per.second* remote.log.manager.copy.quota.window.num
-remote.log.manager.copy.quota.window.size.seconds remote.log.manager.expiration.thread.pool.size* remote.log.manager.fetch.max.bytes.per.second*
+remote.log.manager.copier.thread.pool.size* remote.log.manager.copy.quota.window.num
+remote.log.manager.copy.quota.window.size.seconds remote.log.manager.expiration.thread.pool.size*
 remote.log.manager.fetch.quota.window.num remote.log.manager.fetch.quota.window.size.seconds remote.log.manager.follower.thread.pool.size*
-remote.log.manager.task.interval.ms remote.log.manager.task.retry.backoff.max.ms remote.log.manager.task.retry.backoff.ms
+remote.log.manager.task.retry.backoff.max.ms remote.log.manager.task.retry.backoff.ms
 remote.log.manager.task.retry.jitter remote.log.manager.thread.pool.size remote.log.metadata.custom.metadata.max.bytes
 remote.log.metadata.manager.class.name remote.log.metadata.manager.class.path remote.log.metadata.manager.impl.prefix
 remote.log.metadata.manager.listener.name remote.log.reader.max.pending.tasks remote.log.reader.threads* remote.log.storage.manager.class.name

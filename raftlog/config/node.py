@@ -17,8 +17,8 @@ from typing import Final, NamedTuple
 import msgspec
 
 from raftlog.config import ignored
+from raftlog.config.archive import ArchiveSettings
 from raftlog.config.security import SASL_MECHANISMS, SecuritySettings
-from raftlog.config.streams import StreamsSettings
 from raftlog.config.types import REQUIRED, ConfigType, Long, SettingKey, Short, UpdateMode, setting, text_of
 from raftlog.errors import ConfigError
 from raftlog.ids import NodeId
@@ -100,7 +100,7 @@ def _gzip_level_problem(level: int) -> str | None:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Settings(StreamsSettings):
+class Settings(ArchiveSettings):
     """All settings of one node. `load` creates and validates them."""
 
     given: frozenset[str] = dataclasses.field(default=frozenset(), compare=False)  # The names that are set, not defaults.

@@ -12,6 +12,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
+from raftlog.config.archive import LIKE_RETENTION
 from raftlog.config.node import KEYS as SETTING_KEYS
 from raftlog.config.node import Settings
 from raftlog.config.types import ConfigKey, ConfigType
@@ -36,6 +37,11 @@ def of(setting: str, *more: Synonym, **own: Any) -> Any:
     It also has the type, the valid values and the description of `setting`, unless `own` has others.
     """
     return dataclasses.field(metadata={"synonyms": (Synonym(setting), *more), **own})
+
+
+def _switch(doc: str) -> Any:
+    """A config that is off unless the topic turns it on. There is no broker setting for it."""
+    return dataclasses.field(metadata={"doc": doc, "synonyms": (), "type": ConfigType.BOOLEAN, "default": False})
 
 
 def _throttled(rate: str) -> Any:
@@ -99,6 +105,13 @@ class TopicConfig:
     errors_deadletterqueue_group_enable: bool = of(
         "errors.deadletterqueue.group.enable", doc="Whether share groups may write records to this topic that they have given up."
     )
+    remote_storage_enable: bool = _switch("Upload the segments to the archive, and read them there when they have left the brokers' disks.")
+    remote_log_copy_disable: bool = of("archive.read.only", doc="Upload no more segments. Those in the archive can still be read.")
+    remote_log_delete_on_disable: bool = _switch("Allow turning off remote.storage.enable, which deletes the records that only the archive has.")
+    local_retention_ms: int = of("log.local.retention.ms")
+    local_retention_bytes: int = of("log.local.retention.bytes")
+    remote_copy_lag_ms: int = of("log.remote.copy.lag.ms")
+    remote_copy_lag_bytes: int = of("log.remote.copy.lag.bytes")
     leader_replication_throttled_replicas: tuple[str, ...] = _throttled("leader.replication.throttled.rate")
     follower_replication_throttled_replicas: tuple[str, ...] = _throttled("follower.replication.throttled.rate")
 
@@ -116,6 +129,16 @@ class TopicConfig:
     def segment_ms_max(self) -> int:
         """The maximum age of the active segment. It is not compacted, so it must end before its records have to be."""
         return min(self.segment_ms, self.max_compaction_lag_ms) if "compact" in self.cleanup_policy else self.segment_ms
+
+    @property
+    def local_ms_max(self) -> int:
+        """The age at which a tiered segment leaves the disk, or -1."""
+        return self.local_retention_ms if self.local_retention_ms != LIKE_RETENTION else self.retention_ms if self.deletes else -1
+
+    @property
+    def local_bytes_max(self) -> int:
+        """The size of a partition on the disk above which tiered segments leave it, or -1."""
+        return self.local_retention_bytes if self.local_retention_bytes != LIKE_RETENTION else self.retention_bytes if self.deletes else -1
 
     @classmethod
     def resolve(cls, settings: Settings, overrides: Mapping[str, str]) -> TopicConfig:

@@ -6,6 +6,7 @@ replication/    leaders, followers, the ISR and the high watermark
 log/            the records of one partition: producers, epochs, retention, compaction
 coordinators/   groups, transactions and the state of share groups
 sharing/        the records in flight of one share partition
+tiering/        the segments in the archive, and their formats
 security/       users, ACLs and quotas; token_bucket.py limits a rate
 telemetry/      the metrics that clients push
 """

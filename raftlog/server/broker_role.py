@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable, Mapping
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from raftlog.broker.cluster.auto_topics import AutoTopics
 from raftlog.broker.cluster.controller_channel import ControllerChannel
@@ -67,6 +67,9 @@ from raftlog.server.dispatch.router import Router
 from raftlog.server.dispatch.serving import make_listeners, make_router, reachable
 from raftlog.server.features import NODE_FEATURES
 from raftlog.storage.manager import LogManager
+
+if TYPE_CHECKING:
+    from raftlog.broker.tiering.tiering import Tiering
 
 LEAVE_TIMEOUT_MS: Final = 5_000  # Longest that a clean stop waits for the controller to move leadership away.
 METADATA_TIMEOUT_MS: Final = 2**31  # Without a quorum a broker waits.
@@ -132,6 +135,7 @@ class BrokerRole:
         )
         self._producer_ids = ProducerIds(node_id=node_id, channel=self.channel, broker_epoch=lambda: logs.standing.broker_epoch)
         self._connect_transactions()
+        self.tiering = self._tiering() if settings.archive_url else None
         self.router = self._router(access, quotas)
         quotas.attach(self.router, [api for api in APIS if api.is_served_on(Listeners.BROKER)], metadata)
         self.listeners = make_listeners(
@@ -185,6 +189,22 @@ class BrokerRole:
 
         self._verifications = GatheredRequests(ADD_PARTITIONS_TO_TXN, environment, settings, metadata, handle=add_partitions)
         self.verifier = TransactionVerifier(settings, metadata, environment.clock, self._verifications)
+
+    def _tiering(self) -> Tiering:
+        from raftlog.broker.tiering.tiering import Tiering  # A broker without an archive saves the time and the memory.
+
+        tiering = Tiering(
+            self._environment,
+            self._settings,
+            cluster_id=self._cluster_id,
+            logs=self._logs,
+            replicas=self.replicas,
+            metadata=self.metadata,
+            auto_topics=self.auto_topics,
+        )
+        self._dynamic.subscribe(tiering.archive.reconfigure)
+        self._dynamic.subscribe(tiering.channels.login.reconfigure)
+        return tiering
 
     def _router(self, access: Access | None, quotas: QuotaMeter) -> Router:
         settings, environment, metadata = self._settings, self._environment, self.metadata
@@ -303,6 +323,8 @@ class BrokerRole:
         await lifecycle.wait_until_unfenced()
         await self.replicas.wait_until_created()  # The controller has just given it the leadership of many partitions.
         self.router.open()
+        if self.tiering is not None:
+            self.tiering.start()
         logger.info("broker %d accepts requests on %s", self._settings.node_id, ", ".join(map(str, self._advertised())))
 
     def controller_is(self, node_id: NodeId) -> None:
@@ -324,6 +346,7 @@ class BrokerRole:
         """Stop all parts. The node closes the logs."""
         steps: list[tuple[str, Callable[[], Awaitable[object]]]] = [
             *((f"listener {name}", listener.close) for name, listener in self.listeners.items()),
+            *([] if self.tiering is None else [("tiered storage", self.tiering.close)]),
             ("topics on demand", self.auto_topics.close),
             ("replicas of internal topics", self._internal_replicas.close),
             ("share groups", self.share_groups.close),

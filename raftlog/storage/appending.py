@@ -103,7 +103,7 @@ class LogAppends(LogState):
                 placed = ((header, first_offset, header.max_timestamp_ms, view),)
                 start = patch(header.length, base_offset=first_offset, leader_epoch=leader_epoch)
                 self._append((start, view[EPOCH_END:]), placed, size_bytes, leader_epoch, now_ms)
-                return Appended(first_offset, self.log_end_offset - 1, NO_TIMESTAMP, size_bytes, self.log_start_offset)
+                return Appended(first_offset, self.log_end_offset - 1, NO_TIMESTAMP, size_bytes, self.earliest_offset)
         else:
             duplicate = self.producers.check_all(headers, sequences=from_client, verification=verification, newcomers=newcomers)
             if duplicate is not None:
@@ -130,7 +130,7 @@ class LogAppends(LogState):
         if base_offset - first_offset > RELATIVE_OFFSET_MAX:
             raise InvalidRecord(f"{base_offset - first_offset} records are too many for one segment")
         self._append(buffers, placed, len(view), leader_epoch, now_ms)
-        return Appended(first_offset, base_offset - 1, now_ms if stamps else NO_TIMESTAMP, len(view), self.log_start_offset)
+        return Appended(first_offset, base_offset - 1, now_ms if stamps else NO_TIMESTAMP, len(view), self.earliest_offset)
 
     def append_gathered(self, batches: Sequence[CheckedBatch], leader_epoch: LeaderEpoch, now_ms: int) -> Appended:
         """Append single batches of clients in one write, all or none. They were checked already, and keep their own times.
@@ -148,11 +148,11 @@ class LogAppends(LogState):
             base_offset += header[12]
             size_bytes += header[1] + PREFIX_BYTES
         self._append(buffers, placed, size_bytes, leader_epoch, now_ms)
-        return tuple.__new__(Appended, (first_offset, base_offset - 1, NO_TIMESTAMP, size_bytes, self.log_start_offset, False))  # Saves 0.2 µs.
+        return tuple.__new__(Appended, (first_offset, base_offset - 1, NO_TIMESTAMP, size_bytes, self.earliest_offset, False))  # Saves 0.2 µs.
 
     def _as_appended(self, duplicate: AppendedBatch, *, stamps: bool) -> Appended:
         time_ms = duplicate.max_timestamp_ms if stamps else NO_TIMESTAMP
-        return Appended(duplicate.first_offset, duplicate.last_offset, time_ms, 0, self.log_start_offset, duplicate=True)
+        return Appended(duplicate.first_offset, duplicate.last_offset, time_ms, 0, self.earliest_offset, duplicate=True)
 
     def append_as_follower(self, records: Buffer) -> None:
         """Append a leader's batches as they are, without a cut batch at the end.

@@ -62,14 +62,14 @@ async def _skip(log: Log, offset: Offset, end_offset: Offset) -> tuple[Offset, b
         if not len(batches):  # The next batch reaches beyond `end_offset`.
             break
         for position, header in iterate_headers(batches):
-            if header.record_count and (header.base_offset >= offset or await _reaches(log, offset, header, memoryview(batches)[position:])):
+            if header.record_count and (header.base_offset >= offset or await reaches(log, offset, header, memoryview(batches)[position:])):
                 return max(header.base_offset, offset), True
             next_offset = header.end_offset
         await asyncio.sleep(0)
     return next_offset, False
 
 
-async def _reaches(log: Log, offset: Offset, header: BatchHeader, batch: memoryview) -> bool:
+async def reaches(log: Log, offset: Offset, header: BatchHeader, batch: memoryview) -> bool:
     """Return whether a batch that begins before `offset` has a record at or after it."""
     if header.record_count > header.last_offset_delta:
         return True

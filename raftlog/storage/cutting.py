@@ -84,7 +84,7 @@ class LogCuts(LogState):
             self.epochs.truncate_from_end(self.log_end_offset)
             return
         if offset < self.segments.bases[0]:
-            self.truncate_fully_and_start_at(offset)
+            self.truncate_fully_and_start_at(min(offset, self.earliest_offset))  # A tiered log must not forget its remote records.
             return
         if offset < self.lent_offset:
             raise FilesHeld(f"the log can't be cut now: records in {self.directory} may be on their way to a client")
@@ -106,7 +106,7 @@ class LogCuts(LogState):
         self._snapshots.truncate(-1)
         self.epochs.clear()
         self.producers.clear()
-        self.log_start_offset = offset
+        self.earliest_offset = self.log_start_offset = offset
         self._truncated(offset)
         self.flusher.recovery_point = offset
 
@@ -114,6 +114,7 @@ class LogCuts(LogState):
         self.log_end_offset = end_offset
         self.lent_offset = min(self.lent_offset, end_offset)
         self.log_start_offset = min(self.log_start_offset, end_offset)
+        self.earliest_offset = min(self.earliest_offset, end_offset)
         self.epochs.truncate_from_end(end_offset)
         self._snapshots.truncate(end_offset)
         self.flusher.truncated(end_offset)
@@ -132,34 +133,24 @@ class LogCuts(LogState):
                     producers.update(header, base_offset=header.base_offset, now_ms=now_ms, marker=end_marker(header, batch))
         return producers
 
-    def advance_log_start(self, offset: Offset) -> bool:
-        """Hide what is below `offset`, at most up to the log's end. Return whether the log begins later now.
-
-        The next retention check deletes the segments below. A crash may undo it until the manager's next checkpoint.
-        """
-        offset = min(offset, self.log_end_offset)
-        if offset <= self.log_start_offset:
-            return False
-        self.log_start_offset = offset
-        self.epochs.truncate_from_start(offset)
-        if self.on_start_moved is not None:
-            self.on_start_moved()
-        return True
-
     def delete_old_segments(self, now_ms: int, high_watermark: Offset) -> int:
         """Delete segments below `high_watermark` that are below the log's start, too old, or too much. Return how many.
 
         Age and size count only if `cleanup.policy` has `delete`. `now_ms` is wall time. Old segments behind a young one are left to
         the next call. Raises KafkaStorageError.
+
+        Those of a tiered log do not count here, unless its uploads are off and all its records are local. See `broker/tiering`.
         """
         config, segments = self.config, self.segments
         surplus_bytes = segments.size_bytes - config.retention_bytes if config.retention_bytes >= 0 else -1
-        count, is_old = 0, config.deletes and config.retention_ms >= 0
+        is_local = not config.remote_storage_enable or (config.remote_log_copy_disable and self.earliest_offset == self.log_start_offset)
+        deletes = config.deletes and is_local
+        count, is_old = 0, deletes and config.retention_ms >= 0
         for segment, end_offset in segments.with_ends(self.log_end_offset):
             if end_offset > high_watermark or segment.size_bytes == 0:
                 break
             is_old = is_old and segment.is_older_than(now_ms - config.retention_ms)  # `check_expired` has ended at the first young one.
-            is_surplus = config.deletes and surplus_bytes >= segment.size_bytes and config.retention_bytes >= 0
+            is_surplus = deletes and surplus_bytes >= segment.size_bytes and config.retention_bytes >= 0
             if not (is_old or is_surplus or end_offset <= self.log_start_offset):
                 break
             surplus_bytes -= segment.size_bytes

@@ -79,7 +79,7 @@ class DirectoryCheckpoints:
 
         Unlike in Kafka's file, this includes logs that begin with a segment: a power loss may bring back the segments before it.
         """
-        starts = {name: log.log_start_offset for name, log in self.logs.items() if log.log_start_offset > 0}
+        starts = {name: log.earliest_offset for name, log in self.logs.items() if log.earliest_offset > 0}
         await self._write(checkpoints.LOG_STARTS, starts)
 
     async def checkpoint_cleaned_offsets(self) -> None:

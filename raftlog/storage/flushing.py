@@ -56,6 +56,10 @@ class LogFlusher:
         self.is_identity_synced = False
         self._segments.are_names_synced = False
 
+    def forget_epochs(self) -> None:
+        """Write the leader epochs with the next flush: their file gets other ones."""
+        self._written_epochs = None
+
     async def flush(self, end_offset: Offset) -> None:
         """Bring all below the log's end to disk, then move the recovery point there.
 

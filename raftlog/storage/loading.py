@@ -62,6 +62,7 @@ class Loaded(Struct):
     log_start_offset: Offset
     log_end_offset: Offset
     recovery_point: Offset
+    earliest_offset: Offset = 0  # Below `log_start_offset` if the log may be tiered. See tiered.py.
 
 
 @dataclass(slots=True)
@@ -353,9 +354,9 @@ class Loader:
             self.snapshots.truncate(-1)
             end_offset = start_offset
         self.epochs.truncate_from_end(end_offset)
-        self.epochs.truncate_from_start(start_offset)
+        self.epochs.truncate_from_start(self.log_start_offset)
         recovery_point = end_offset if self.clean_shutdown else min(self.recovery_point, end_offset)
-        return Loaded(self.segments, self.epochs, self.producers, self.snapshots, start_offset, end_offset, recovery_point)
+        return Loaded(self.segments, self.epochs, self.producers, self.snapshots, start_offset, end_offset, recovery_point, self.log_start_offset)
 
 
 async def sync_recovered(active: Segment, directory: PartitionDirectory) -> None:

@@ -1,7 +1,7 @@
 """The log of one partition, from its creation or opening to its close, and how it gets to disk.
 
 Start here. A log is made of parts with one task each: `segments` (LogSegments), `epochs`, `producers`, their snapshots, and
-`flusher` (LogFlusher), which knows what is on disk. Its other methods are in appending.py, reading.py and cutting.py.
+`flusher` (LogFlusher), which knows what is on disk. Its other methods are in appending.py, reading.py, cutting.py and tiered.py.
 
 Appends, reads from the page cache and truncations are synchronous and run on the event loop, so they are never interleaved.
 What may wait for the disk is a coroutine.
@@ -19,17 +19,17 @@ from raftlog.errors import KafkaStorageError, StorageError
 from raftlog.ids import NO_UUID, Offset, TopicId, TopicPartition
 from raftlog.storage import checkpoints, flush_marks
 from raftlog.storage.appending import LogAppends
-from raftlog.storage.cutting import LogCuts
 from raftlog.storage.handles import PartitionDirectory
 from raftlog.storage.loading import Loaded, Loader
 from raftlog.storage.producer_snapshots import ProducerSnapshots
 from raftlog.storage.reading import LogReads
 from raftlog.storage.segment import Segment
+from raftlog.storage.tiered import TieredLog
 
 logger = logging.getLogger(__name__)
 
 
-class Log(LogAppends, LogReads, LogCuts):
+class Log(LogAppends, LogReads, TieredLog):
     """One partition's log. Open one with `Log.open`, make a new one with `Log.create`."""
 
     # --- opening and closing ------------------------------------------------------------------------------------------
@@ -147,6 +147,7 @@ class Log(LogAppends, LogReads, LogCuts):
     def take_over(self, former: Log) -> None:
         """Take the state of a log with the same records, which this one replaces. Some of it is not in the records any more."""
         assert (self.log_start_offset, self.log_end_offset) == (former.log_start_offset, former.log_end_offset)
+        self.earliest_offset = former.earliest_offset
         self.epochs.clear()
         for epoch, start_offset in former.epochs.entries():
             self.epochs.assign(epoch, start_offset)

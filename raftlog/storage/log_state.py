@@ -32,6 +32,7 @@ class LogState:
         self.topic_id = topic_id
         self.config = config
         self.log_start_offset: Offset = loaded.log_start_offset
+        self.earliest_offset: Offset = loaded.earliest_offset  # The records from here to `log_start_offset` are only in the archive.
         self.log_end_offset: Offset = loaded.log_end_offset  # Exclusive.
         self.epochs: EpochCache = loaded.epochs
         self.producers: ProducerStates = loaded.producers
@@ -64,6 +65,22 @@ class LogState:
         """The new settings apply from the next append, roll and retention check on."""
         self.config = config
         self.segments.configure(config)
+        if not config.remote_storage_enable:
+            self.advance_log_start(self.log_start_offset)
+
+    def advance_log_start(self, offset: Offset) -> bool:
+        """Hide what is below `offset`, at most up to the log's end. Return whether the log begins later now.
+
+        The next retention check deletes the segments below. A crash may undo it until the manager's next checkpoint.
+        """
+        offset = min(offset, self.log_end_offset)
+        if offset <= self.earliest_offset:
+            return False
+        self.earliest_offset, self.log_start_offset = offset, max(self.log_start_offset, offset)
+        self.epochs.truncate_from_start(offset)
+        if self.on_start_moved is not None:
+            self.on_start_moved()
+        return True
 
     @property
     def directory(self) -> str:

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import logging
 import os
-from collections.abc import Collection, Generator, Sequence
+from bisect import insort
+from collections.abc import Callable, Collection, Generator, Sequence
 from typing import Final
 
 from raftlog.core.log.producers import ProducerStates
@@ -55,12 +56,25 @@ class ProducerSnapshots:
         if self._begun is begun:
             self._begun = None
 
+    async def pin(self, offset: Offset, content: Buffer, is_wanted: Callable[[], bool]) -> bool:
+        """Bring a snapshot to disk that stands in for batches. Return True if it is there, and `is_wanted` is still true."""
+        path = checkpoints.write_temporary(self._directory.files, self._path(offset), content)
+        file = self._directory.files.open(path)
+        try:
+            await file.sync_later()
+        finally:
+            file.close()
+        if not is_wanted() or not self._try_finish(os.path.basename(path), offset):
+            return False
+        await self._directory.sync_later()
+        return is_wanted()
+
     def _try_finish(self, temporary_name: str, offset: Offset) -> bool:
         is_renamed = self._directory.files.try_rename(self._directory.file(temporary_name), self._path(offset))
         if is_renamed:
             self._unread.discard(offset)
             if offset not in self._offsets:
-                self._offsets.append(offset)
+                insort(self._offsets, offset)
         return is_renamed
 
     def read(self, *, now_ms: int, offset_max: Offset | None = None) -> Generator[None, None, tuple[ProducerStates, Offset]]:

@@ -74,7 +74,7 @@ async def _first_record(log: Log, start_offset: Offset, timestamp_ms: int) -> Ti
             start_offset = header.end_offset
             if header.max_timestamp_ms < timestamp_ms or not header.record_count:
                 continue
-            found = await _first_in_batch(log, header, batch, timestamp_ms)
+            found = await first_in_batch(log, header, batch, timestamp_ms, start_offset=log.log_start_offset)
             if found is not None:
                 return found
             await asyncio.sleep(0)
@@ -82,9 +82,9 @@ async def _first_record(log: Log, start_offset: Offset, timestamp_ms: int) -> Ti
     return None
 
 
-async def _first_in_batch(log: Log, header: BatchHeader, batch: Buffer, timestamp_ms: int) -> TimestampOffset | None:
+async def first_in_batch(log: Log, header: BatchHeader, batch: Buffer, timestamp_ms: int, *, start_offset: Offset) -> TimestampOffset | None:
     """A batch that can't be opened counts as found with its first offset: a consumer that begins there skips nothing."""
-    start_offset = max(header.base_offset, log.log_start_offset)
+    start_offset = max(header.base_offset, start_offset)
 
     def first_in(content: bytes) -> TimestampOffset | None:
         for record in place_records(header, content):

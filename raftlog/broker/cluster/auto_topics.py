@@ -16,9 +16,9 @@ from typing import Any, Final
 from raftlog.background import BackgroundTasks
 from raftlog.broker.cluster.controller_channel import ControllerRequests
 from raftlog.broker.cluster.metadata import MetadataFollower
+from raftlog.broker.cluster.own_topics import OWN_TOPICS
 from raftlog.config.node import Settings
 from raftlog.core.coordinators.keys import partition_of
-from raftlog.core.coordinators.tenants import TENANTS
 from raftlog.core.metadata.entities import machine_count
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.environment import Clock
@@ -52,7 +52,7 @@ class AutoTopics:
         room = TOPICS_IN_FLIGHT_MAX - len(self._in_flight)
         wanted = [name for name in names if name not in self._in_flight][:room]
         self._in_flight.update(wanted)
-        for batch in ([name for name in wanted if name not in TENANTS], *([name] for name in wanted if name in TENANTS)):
+        for batch in ([name for name in wanted if name not in OWN_TOPICS], *([name] for name in wanted if name in OWN_TOPICS)):
             if batch:
                 self._background.spawn(self._create(batch))
 
@@ -86,7 +86,7 @@ class AutoTopics:
     def partition_of(self, name: TopicName, key: str) -> TopicPartition:
         """Return the partition of an internal topic that has a key, or will have it."""
         topic = self._metadata.image.topics.get(name)
-        count = TENANTS[name].topic_settings(self._settings).partition_count if topic is None else len(topic.partitions)
+        count = OWN_TOPICS[name](self._settings).partition_count if topic is None else len(topic.partitions)
         return TopicPartition(name, partition_of(key, count))
 
     async def close(self) -> None:
@@ -126,8 +126,8 @@ class AutoTopics:
         """Return the topic as CreateTopics names it."""
         partition_count, replication_factor = self._settings.num_partitions, self._settings.default_replication_factor
         configs: dict[str, str] = {}
-        if name in TENANTS:
-            topic = TENANTS[name].topic_settings(self._settings)
+        if name in OWN_TOPICS:
+            topic = OWN_TOPICS[name](self._settings)
             partition_count, replication_factor = topic.partition_count, await self._count_machines(topic.replication_factor)
             configs = dict(topic.configs)
             if topic.min_isr is not None:

@@ -16,8 +16,8 @@ from typing import Any, Final
 from raftlog.background import BackgroundTasks
 from raftlog.broker.cluster.controller_channel import ControllerRequests
 from raftlog.broker.cluster.metadata import MetadataFollower
+from raftlog.broker.cluster.own_topics import OWN_TOPICS
 from raftlog.config.node import Settings
-from raftlog.core.coordinators.tenants import TENANTS
 from raftlog.core.metadata.entities import machine_count
 from raftlog.core.metadata.image import MetadataDelta, MetadataImage, Topic
 from raftlog.core.metadata.records import RESOURCE_TOPIC
@@ -51,15 +51,15 @@ class InternalReplicas:
         await self._background.wait()
 
     def _follow(self, image: MetadataImage, delta: MetadataDelta) -> None:
-        if delta.changed_brokers or not delta.changed_topics.isdisjoint(TENANTS):
+        if delta.changed_brokers or not delta.changed_topics.isdisjoint(OWN_TOPICS):
             self._changed_ms = self._clock.monotonic_ms()
-            if not self._is_waiting and any(self._wanted(image, name) for name in TENANTS):
+            if not self._is_waiting and any(self._wanted(image, name) for name in OWN_TOPICS):
                 self._is_waiting = True
                 self._background.spawn(self._add_when_settled())
 
     async def _add_when_settled(self) -> None:
         try:
-            while wanted := {name: factor for name in TENANTS if (factor := self._wanted(self._metadata.image, name))}:
+            while wanted := {name: factor for name in OWN_TOPICS if (factor := self._wanted(self._metadata.image, name))}:
                 left_ms = self._changed_ms + SETTLED_MS - self._clock.monotonic_ms()
                 if left_ms > 0:
                     await asyncio.sleep(left_ms / 1000)
@@ -78,7 +78,7 @@ class InternalReplicas:
         topic = image.topics.get(name)
         if topic is None or 0 not in topic.partitions or topic.partitions[0].leader != self._settings.node_id:
             return None
-        factor = TENANTS[name].topic_settings(self._settings).replication_factor
+        factor = OWN_TOPICS[name](self._settings).replication_factor
         counts = {0 if partition.reassigning else len(partition.replicas) for partition in topic.partitions.values()}
         machines = machine_count(image.brokers[node_id] for node_id in _live(image))
         return factor if len(counts) == 1 and 0 < min(counts) < factor <= machines else None
@@ -88,7 +88,7 @@ class InternalReplicas:
         image = self._metadata.image
         topic = image.topics[name]
         former = len(topic.partitions[0].replicas)
-        min_isr = TENANTS[name].topic_settings(self._settings).min_isr
+        min_isr = OWN_TOPICS[name](self._settings).min_isr
         if min_isr is not None and former < min_isr:  # It was lowered to the number of replicas when the topic was created. Raise it again.
             change = {"name": MIN_ISR, "config_operation": 0, "value": str(min(min_isr, factor))}
             resource = {"resource_type": RESOURCE_TOPIC, "resource_name": name, "configs": [change]}

@@ -17,6 +17,7 @@ joint_appends.py        clients' batches that are appended to one partition toge
 disk_syncs.py           fsyncs that acknowledgements wait for
 fetch_requests.py       a Fetch request, within a session or not: which partitions to read, and which results to send
 fetch_service.py        a fetch: check and read each partition, or wait for data
+remote.py, remote_fetches.py    what replication needs from the archive; the part of a fetch that reads there
 purgatory.py            requests that wait for data or for the high watermark
 
 As a follower:

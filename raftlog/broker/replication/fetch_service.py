@@ -6,6 +6,7 @@
 - If there is too little data, the fetch is parked. This costs nothing until one of its partitions changes. `resume` then reads the
   changed partitions again.
 - Cold data is read in a thread, and so is the way past many batches without records in a compacted log: `_read_cold`.
+- Records that are only in the archive come last: `_read_remote`. A follower is told to continue after them.
 """
 
 from __future__ import annotations
@@ -21,6 +22,8 @@ from raftlog.broker.replication.isr import IsrChanges
 from raftlog.broker.replication.partition import Partition
 from raftlog.broker.replication.purgatory import FetchPurgatory, Waiter
 from raftlog.broker.replication.reads import ColdRead, Fetched, FetchLimits, FetchTarget, Isolation
+from raftlog.broker.replication.remote import RemoteRecords, require_archive
+from raftlog.broker.replication.remote_fetches import read_remote
 from raftlog.config.node import RACK_AWARE_SELECTOR
 from raftlog.core.replication.leader import LeaderState
 from raftlog.core.replication.readers import nearest_replica
@@ -31,8 +34,10 @@ from raftlog.errors import (
     ErrorCode,
     KafkaStorageError,
     NotLeaderOrFollower,
+    ObjectDamaged,
     OffsetOutOfRange,
     StorageError,
+    StoreError,
     TopicAuthorizationFailed,
     UnsupportedCompressionType,
 )
@@ -238,6 +243,8 @@ class FetchService:
         diverging = partition.check_fetch(target)
         if diverging is not None:
             return partition.fetched(b"", diverging)
+        if target.fetch_offset < partition.log.log_start_offset:
+            return _moved(partition) if limits.replica_id >= 0 else None
         if limits.replica_id >= 0 and now_ms is not None:
             assert leading is not None
             self._note_progress(partition, leading, limits, target, now_ms)
@@ -263,6 +270,7 @@ class FetchService:
     async def _read_cold(self, fetch: Fetch, cold: Sequence[int]) -> None:
         """Read what takes longer, one partition after the other, then answer the fetch."""
         limits, results = fetch.limits, fetch.results
+        remote: dict[int, tuple[Partition, FetchTarget]] = {}
         for index in cold:
             target, partition = fetch.targets[index], fetch.partitions[index]
             assert partition is not None
@@ -276,6 +284,8 @@ class FetchService:
             try:
                 leading = self._require(partition, limits, target)
                 partition.check_fetch(target)
+                if target.fetch_offset < log.log_start_offset:
+                    raise OffsetOutOfRange  # It is in the archive. A local segment can also go there while it is read.
                 if limits.takes_ranges:
                     mark, ahead_bytes = min(partition.high_watermark, partition.readable_end(limits)), READ_AHEAD_BYTES // len(cold)
                     await lending.load(log, target.fetch_offset, size_bytes_max=size_bytes_max, ahead_bytes=ahead_bytes, end_offset=mark)
@@ -293,12 +303,37 @@ class FetchService:
                 results[index] = self._fetched(partition, limits, records)
             except (ApiError, StorageError) as caught:
                 error = caught
+                if isinstance(error, OffsetOutOfRange) and log.earliest_offset <= target.fetch_offset < log.log_start_offset:
+                    if limits.is_follower:
+                        results[index] = _moved(partition)
+                    else:
+                        remote[index] = (partition, target)
+                    continue
                 if self._hosted.by_name.get(partition.name) is not partition:  # Its files were deleted: the disk has not failed.
                     error = self._hosted.missing(target.topic, target.partition)
                 elif partition.log is not log:
                     error = NotLeaderOrFollower(f"{partition.name} has moved to another log directory")
                 results[index] = self._failed(target, error)
+        if remote:
+            await self._read_remote(fetch, remote)
         self._finish(fetch)
+
+    async def _read_remote(self, fetch: Fetch, wanted: Mapping[int, tuple[Partition, FetchTarget]]) -> None:
+        """An error of the archive is retriable for the client, unless an object is damaged. It never takes a log directory offline."""
+        found: Mapping[int, RemoteRecords | ApiError | StoreError]
+        try:
+            remote = require_archive(self._hosted.remote, next(iter(wanted.values()))[0])
+            found = await read_remote(remote, fetch.limits, wanted, size_bytes=sum(len(result.records) for result in fetch.results))
+        except StoreError as error:
+            found = dict.fromkeys(wanted, error)
+        for index, result in found.items():
+            partition, target = wanted[index]
+            if isinstance(result, RemoteRecords):
+                fetch.results[index] = partition.fetched(result.batches)._replace(aborted=result.aborted)
+            elif isinstance(result, ApiError):
+                fetch.results[index] = self._failed(target, result)
+            else:
+                fetch.results[index] = Fetched(ErrorCode.corrupt_message if isinstance(result, ObjectDamaged) else KafkaStorageError.code)
 
     # --- One target ---
 
@@ -351,7 +386,7 @@ class FetchService:
             return
         hosted = self._hosted
         change = leading.propose_expansion(
-            hosted.image.brokers, log_start_offset=partition.log.log_start_offset, own_broker_epoch=hosted.own_broker_epoch
+            hosted.image.brokers, log_start_offset=partition.log.earliest_offset, own_broker_epoch=hosted.own_broker_epoch
         )
         if change is not None:
             self._isr_changes.submit(partition, change)
@@ -399,6 +434,11 @@ def _lend(partition: Partition, limits: FetchLimits, target: FetchTarget, size_b
     if lent and limits.replica_id < 0 and not has_record(head_of(lent), offset):
         return b""
     return lent
+
+
+def _moved(partition: Partition) -> Fetched:
+    """Return the result for a follower whose next records are only in the archive. It needs the offsets, too."""
+    return partition.fetched(b"")._replace(error_code=ErrorCode.offset_moved_to_tiered_storage)
 
 
 def _is_copying(partition: Partition, limits: FetchLimits) -> bool:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from raftlog.broker.replication.partition import Partition
+from raftlog.broker.replication.remote import RemoteEnd
 from raftlog.core.replication.fetch_sessions import INITIAL_EPOCH, NO_SESSION
 from raftlog.environment import Buffer
 from raftlog.errors import KafkaStorageError, NotLeaderOrFollower, UnknownLeaderEpoch
@@ -69,7 +70,7 @@ class FollowedPartition:
         before = following.high_watermark
         if following.learn_high_watermark(leader_high_watermark, log_end_offset=log.log_end_offset):
             partition.committed(before, following.high_watermark, partition.committed_bytes.committed(following.high_watermark))
-        if log.log_start_offset < leader_start_offset <= following.high_watermark:
+        if log.earliest_offset < leader_start_offset <= following.high_watermark:
             log.advance_log_start(leader_start_offset)
 
     def _start_in_batch(self, records: Buffer) -> None:
@@ -108,12 +109,20 @@ class FollowedPartition:
         self.partition.rewound()
         following.high_watermark = offset
 
+    async def continue_at(self, end: RemoteEnd) -> None:
+        """Let an empty log end where a segment of the archive does. Raises KafkaStorageError, ValueError."""
+        following, log = self.partition.following, self.partition.log
+        assert following is not None
+        if await log.continue_at(end.offset, end.epochs, end.producers, is_wanted=lambda: self.is_current() and self.partition.log is log):
+            self.partition.rewound()
+            following.high_watermark = end.offset
+
     # --- The request ---
 
     def encode(self, size_bytes_max: int) -> bytes:
         """Return the partition's part of the request. It is the same object until the log changes."""
         log = self.partition.log
-        asked = (log.log_end_offset, log.log_start_offset)
+        asked = (log.log_end_offset, log.earliest_offset)
         if asked != self._asked:
             self._asked = asked
             # The epoch of the last record. The newest known epoch may have no records.
@@ -134,7 +143,7 @@ class FollowedPartition:
     def is_outdated(self) -> bool:
         """True if the log has changed since `encode`."""
         log = self.partition.log
-        return self._asked != (log.log_end_offset, log.log_start_offset)
+        return self._asked != (log.log_end_offset, log.earliest_offset)
 
     def forget(self) -> None:
         """Ignore responses to earlier requests: the log has changed."""

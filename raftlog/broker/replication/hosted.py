@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 
 from raftlog.broker.replication.partition import Partition
+from raftlog.broker.replication.remote import RemoteLogs
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.errors import ApiError, InconsistentTopicId, KafkaStorageError, NotLeaderOrFollower, UnknownTopicId, UnknownTopicOrPartition
 from raftlog.ids import NO_BROKER_EPOCH, NO_LEADER_EPOCH, NO_NODE, BrokerEpoch, LeaderEpoch, NodeId, TopicId, TopicName, TopicPartition
@@ -20,6 +21,7 @@ class HostedPartitions:
         self.by_name: dict[TopicPartition, Partition] = {}
         self.offline: dict[TopicPartition, TopicId] = {}  # Partitions of this broker whose log directory is offline.
         self.without_log: dict[TopicPartition, TopicId] = {}  # Partitions of this broker that must not get a new log: see missing_logs.py.
+        self.remote: RemoteLogs | None = None  # None without an archive.
         self._by_id: dict[TopicId, dict[int, Partition]] = {}
 
     def __iter__(self) -> Iterator[Partition]:

@@ -19,6 +19,7 @@ from raftlog.broker.replication.followed_partition import FollowedPartition, Ses
 from raftlog.broker.replication.hosted import HostedPartitions
 from raftlog.broker.replication.leader_responses import REQUEST_TIMEOUT_MS, LeaderResponses
 from raftlog.broker.replication.partition import Partition
+from raftlog.broker.replication.remote import RemoteLogs
 from raftlog.broker.replication.set_aside import SetAside
 from raftlog.config.node import Settings
 from raftlog.core.replication.fetch_sessions import EPOCH_MAX, FINAL_EPOCH, INITIAL_EPOCH, NO_SESSION, PARTITIONS_PER_FETCH_MAX, next_epoch
@@ -93,6 +94,10 @@ class LeaderFetcher:
     @property
     def is_idle(self) -> bool:
         return not self._followed
+
+    @property
+    def remote(self) -> RemoteLogs | None:
+        return self._hosted.remote
 
     def add(self, partition: Partition, leader_epoch: LeaderEpoch) -> None:
         followed = FollowedPartition(partition, leader_epoch)

@@ -9,7 +9,8 @@ from typing import Final, Protocol
 
 from raftlog.broker.replication.followed_partition import FollowedPartition, StartsInBatch
 from raftlog.broker.replication.partition import Partition
-from raftlog.broker.replication.reads import EARLIEST_TIMESTAMP_MS, LATEST_TIMESTAMP_MS
+from raftlog.broker.replication.reads import EARLIEST_LOCAL_TIMESTAMP_MS, EARLIEST_TIMESTAMP_MS, LATEST_TIMESTAMP_MS
+from raftlog.broker.replication.remote import RemoteLogs, require_archive
 from raftlog.broker.replication.set_aside import SetAside
 from raftlog.config.node import Settings
 from raftlog.core.replication.follower import OutOfRange, repair_out_of_range, truncation_offset
@@ -39,6 +40,8 @@ logger = logging.getLogger(__name__)
 class Fetcher(Protocol):
     """The fetcher that sent the request."""
 
+    @property
+    def remote(self) -> RemoteLogs | None: ...
     def changed(self, followed: FollowedPartition) -> None: ...
     def mark_unreported(self, followed: FollowedPartition) -> None: ...
     def back_off(self, followed: FollowedPartition) -> None: ...
@@ -69,6 +72,9 @@ class LeaderResponses:
     def take(self, peer: PeerConnection, followed: FollowedPartition, fetched: FetchedPartition) -> None:
         partition = followed.partition
         try:
+            if fetched.error_code == ErrorCode.offset_moved_to_tiered_storage and partition.log.config.remote_storage_enable:
+                self._begin_repair(followed, partial(self._skip_tiered, peer, followed, fetched.log_start_offset))
+                return
             if fetched.error_code:
                 self._refused(peer, followed, ErrorCode(fetched.error_code))
                 return
@@ -192,6 +198,29 @@ class LeaderResponses:
             await self._start_at(followed, repair.offset)
         else:
             self._fetcher.back_off(followed)
+
+    async def _skip_tiered(self, peer: PeerConnection, followed: FollowedPartition, leader_start_offset: Offset) -> None:
+        """The leader's next records are only in the archive. Continue after them, with the epochs and producers that it has."""
+        partition = followed.partition
+        offset = await self._leader_offset(peer, followed, EARLIEST_LOCAL_TIMESTAMP_MS)
+        end = await require_archive(self._fetcher.remote, partition).end_after(partition, offset, is_in_leader=partial(self._has, peer, followed))
+        followed.require_epoch()
+        logger.info("%s: continuing at offset %d, because the archive has the records before it", partition.name, end.offset)
+        await self._start_at(followed, leader_start_offset)
+        if followed.is_current():
+            await followed.continue_at(end)
+            self._fetcher.changed(followed)
+            await partition.log.flush()
+
+    async def _has(self, peer: PeerConnection, followed: FollowedPartition, epoch: LeaderEpoch, end_offset: Offset) -> bool:
+        """Return True if the leader's log has this epoch up to `end_offset`."""
+        name = followed.partition.name
+        item = {"partition": name.partition, "current_leader_epoch": followed.leader_epoch, "leader_epoch": epoch}
+        fields = {"replica_id": self._own_id, "topics": ({"topic": name.topic, "partitions": (item,)},)}
+        found = (await peer.request(ApiKey.OFFSET_FOR_LEADER_EPOCH, fields, timeout_ms=REQUEST_TIMEOUT_MS)).topics[0].partitions[0]
+        if found.error_code:
+            raise error_for(found.error_code)
+        return bool(found.leader_epoch == epoch and found.end_offset >= end_offset)
 
     async def _cut(self, followed: FollowedPartition, offset: Offset) -> None:
         partition = followed.partition

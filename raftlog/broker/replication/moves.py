@@ -197,7 +197,7 @@ class DirectoryMoves(OccasionalWork):
                 await copy.settle()
                 await self._copy(move, partition, log, copy)
             copy.reconfigure(log.config)
-            copy.advance_log_start(log.log_start_offset)
+            copy.advance_log_start(log.earliest_offset)
             with contextlib.suppress(FilesHeld):
                 move.target.complete_move(move.name, source)
                 return
@@ -211,6 +211,11 @@ class DirectoryMoves(OccasionalWork):
                 await copy.prepare_cut(offset)
             self._require(move, partition, log)
             try:
+                if log.earliest_offset < log.log_start_offset and (
+                    copy.earliest_offset > log.earliest_offset or copy.log_start_offset != log.log_start_offset
+                ):
+                    await _begin_after_tiered(log, copy)
+                    continue
                 _align(log, copy)
             except FilesHeld:
                 await self._clock.sleep_ms(HELD_PAUSE_MS)
@@ -273,6 +278,16 @@ class DirectoryMoves(OccasionalWork):
 
 class _Ended(Exception):
     """A move can't go on."""
+
+
+async def _begin_after_tiered(log: Log, copy: Log) -> None:
+    """Let the copy begin where the local records of a tiered log do, with the epochs and producers of the others. Raises FilesHeld."""
+    changes, offset = log.segments.changes, log.log_start_offset
+    copy.require_free()
+    copy.truncate_fully_and_start_at(log.earliest_offset)
+    snapshot = await log.snapshot_at(offset)
+    if snapshot is None or not await copy.continue_at(offset, log.epochs.entries(), snapshot, is_wanted=lambda: changes == log.segments.changes):
+        raise FilesHeld(f"{log.topic_partition} has changed")
 
 
 def _align(log: Log, copy: Log) -> None:

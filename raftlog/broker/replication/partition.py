@@ -6,12 +6,13 @@ its caller.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from enum import Enum
 from typing import TYPE_CHECKING, Final, Protocol
 
 from raftlog.broker.replication.purgatory import AckWaits, CommittedBytes, DeleteWaits, FetchPurgatory, Waiter, Waits
 from raftlog.broker.replication.reads import (
+    EARLIEST_LOCAL_TIMESTAMP_MS,
     EARLIEST_TIMESTAMP_MS,
     LATEST_TIMESTAMP_MS,
     MAX_TIMESTAMP_MS,
@@ -56,6 +57,8 @@ OK: Final = ErrorCode.none
 READ_COMMITTED: Final = Isolation.READ_COMMITTED
 NEW_LEADER_MS: Final = 300_000  # librdkafka repeats a batch for up to 5 minutes.
 HIGH_WATERMARK: Final[Offset] = -1  # As an offset in DeleteRecords.
+
+Search = Callable[["Partition", int | None], Awaitable[timestamps.TimestampOffset | None]]
 
 
 class PendingAppend(Protocol):
@@ -171,7 +174,7 @@ class Partition:
     @property
     def last_stable_offset(self) -> Offset:
         """The end of what `read_committed` consumers may read. Without open transactions this is the high watermark."""
-        return max(self.log.producers.transactions.stable_offset(self.role.high_watermark), self.log.log_start_offset)
+        return max(self.log.producers.transactions.stable_offset(self.role.high_watermark), self.log.earliest_offset)
 
     @property
     def leader_epoch(self) -> LeaderEpoch:
@@ -439,16 +442,20 @@ class Partition:
         offset = leading.high_watermark if offset == HIGH_WATERMARK else offset
         if not 0 <= offset <= leading.high_watermark:
             raise OffsetOutOfRange(f"offset {offset} of {self.name} is not between 0 and the high watermark {leading.high_watermark}")
+        self.advance_start(offset)
+        low_watermark = leading.low_watermark(log_start_offset=self.log.earliest_offset, brokers=brokers)
+        return low_watermark if low_watermark >= offset else self.delete_waits.add(offset, timeout_ms=timeout_ms)
+
+    def advance_start(self, offset: Offset) -> None:
+        """Let the log begin at `offset`, unless it begins later, and tell those who fetch it."""
         if self.log.advance_log_start(offset):
             self._mark_consumers_stale()
             self.purgatory.wake_all(self._follower_waits)
-        low_watermark = leading.low_watermark(log_start_offset=self.log.log_start_offset, brokers=brokers)
-        return low_watermark if low_watermark >= offset else self.delete_waits.add(offset, timeout_ms=timeout_ms)
 
     def low_watermark_moved(self, brokers: Brokers) -> None:
         """Answer DeleteRecords requests that wait for the low watermark: a follower's log start moved, or a broker was fenced."""
         if self.leading is not None and len(self.delete_waits):
-            self.delete_waits.release(self.leading.low_watermark(log_start_offset=self.log.log_start_offset, brokers=brokers))
+            self.delete_waits.release(self.leading.low_watermark(log_start_offset=self.log.earliest_offset, brokers=brokers))
 
     # --- Reading ---
 
@@ -459,10 +466,10 @@ class Partition:
             epoch, end_offset = log.end_offset_for_epoch(last_epoch)
             if epoch == NO_LEADER_EPOCH:
                 raise OffsetOutOfRange(f"the log of {self.name} has no leader epoch {last_epoch}")
-            if offset >= log.log_start_offset and (epoch < last_epoch or end_offset < offset):
+            if offset >= log.earliest_offset and (epoch < last_epoch or end_offset < offset):
                 return EpochEnd(epoch, end_offset)
-        if not log.log_start_offset <= offset <= log.log_end_offset:
-            raise OffsetOutOfRange(f"offset {offset} of {self.name} is not between {log.log_start_offset} and {log.log_end_offset}")
+        if not log.earliest_offset <= offset <= log.log_end_offset:
+            raise OffsetOutOfRange(f"offset {offset} of {self.name} is not between {log.earliest_offset} and {log.log_end_offset}")
         return None
 
     def readable_end(self, limits: FetchLimits) -> Offset:
@@ -481,7 +488,7 @@ class Partition:
     def fetched(self, records: Records, diverging: EpochEnd | None = None) -> Fetched:
         log, role = self.log, self.leading or self.following
         assert role is not None
-        mark, log_start_offset, transactions = role.high_watermark, log.log_start_offset, log.producers.transactions
+        mark, log_start_offset, transactions = role.high_watermark, log.earliest_offset, log.producers.transactions
         stable_offset = self.last_stable_offset if transactions.starts or transactions.steps else mark
         if len(records) or diverging is not None:
             return Fetched(OK, mark, stable_offset, log_start_offset, records, diverging)
@@ -490,16 +497,18 @@ class Partition:
             nothing = self._nothing = Fetched(OK, mark, stable_offset, log_start_offset)
         return nothing
 
-    async def list_offset(self, timestamp_ms: int, *, isolation: Isolation, is_follower: bool) -> TimestampedOffset:
-        """See ReplicaManager.list_offset. Raises OffsetNotAvailable, NotLeaderOrFollower."""
+    async def list_offset(self, timestamp_ms: int, *, isolation: Isolation, is_follower: bool, search: Search | None = None) -> TimestampedOffset:
+        """See ReplicaManager.list_offset. `search` finds a time in a tiered log. Raises OffsetNotAvailable, NotLeaderOrFollower."""
         log, leading = self.log, self.require_leader()
-        if timestamp_ms == EARLIEST_TIMESTAMP_MS:
-            epoch = log.epochs.epoch_at(log.log_start_offset)
-            return TimestampedOffset(log.log_start_offset, NO_TIMESTAMP, epoch)
+        if timestamp_ms in (EARLIEST_TIMESTAMP_MS, EARLIEST_LOCAL_TIMESTAMP_MS):
+            offset = log.earliest_offset if timestamp_ms == EARLIEST_TIMESTAMP_MS else log.log_start_offset
+            return TimestampedOffset(offset, NO_TIMESTAMP, log.epochs.epoch_at(offset))
         if timestamp_ms == LATEST_TIMESTAMP_MS:
             end_offset = log.log_end_offset if is_follower else self._require_end_offset(leading, isolation)
             return TimestampedOffset(end_offset, NO_TIMESTAMP, leading.leader_epoch)
-        if timestamp_ms == MAX_TIMESTAMP_MS:
+        if search is not None:
+            found = await search(self, None if timestamp_ms == MAX_TIMESTAMP_MS else timestamp_ms)
+        elif timestamp_ms == MAX_TIMESTAMP_MS:
             found = await timestamps.offset_of_max_timestamp(log)
         else:
             found = await timestamps.offset_for_timestamp(log, timestamp_ms)
@@ -527,9 +536,9 @@ class Partition:
 
     def delete_old_segments(self, now_wall_ms: int) -> bool:
         """Delete segments by the topic's retention, but nothing above the high watermark. Return True if the log start moved."""
-        start_offset = self.log.log_start_offset
+        start_offset = self.log.earliest_offset
         self.log.delete_old_segments(now_wall_ms, self.high_watermark)
-        if self.log.log_start_offset == start_offset:
+        if self.log.earliest_offset == start_offset:
             return False
         self._mark_consumers_stale()
         self.purgatory.mark_stale(self._follower_waits)

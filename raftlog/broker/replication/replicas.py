@@ -21,7 +21,10 @@ from raftlog.broker.replication.log_reports import LogReports
 from raftlog.broker.replication.moves import DirectoryMoves
 from raftlog.broker.replication.partition import Change, Partition
 from raftlog.broker.replication.reads import (
+    EARLIEST_PENDING_UPLOAD_TIMESTAMP_MS,
+    LATEST_TIERED_TIMESTAMP_MS,
     LATEST_TIMESTAMP_MS,
+    UNKNOWN_OFFSET,
     Connection,
     EpochEnd,
     Fetched,
@@ -32,6 +35,7 @@ from raftlog.broker.replication.reads import (
     SessionResponse,
     TimestampedOffset,
 )
+from raftlog.broker.replication.remote import RemoteLogs, require_archive
 from raftlog.broker.replication.roles import OnElected, OnFollows, OnResigned, ReplicaRoles
 from raftlog.broker.replication.set_aside import SetAside
 from raftlog.broker.replication.throttles import ReplicationThrottles
@@ -41,7 +45,7 @@ from raftlog.core.log.producers import EndMarker, ProducerState
 from raftlog.core.log.transactions import Verification
 from raftlog.core.metadata.image import MetadataDelta, MetadataImage
 from raftlog.environment import Buffer, Environment
-from raftlog.errors import ApiError, InvalidRequiredAcks, InvalidTopic, KafkaStorageError, NotLeaderOrFollower, StorageError
+from raftlog.errors import ApiError, InvalidRequiredAcks, InvalidTopic, KafkaStorageError, NotLeaderOrFollower, StorageError, StoreError
 from raftlog.ids import (
     INTERNAL_TOPICS,
     NO_LEADER_EPOCH,
@@ -135,6 +139,19 @@ class ReplicaManager:
     def set_isolation_check(self, is_cut_off: Callable[[], bool]) -> None:
         """While `is_cut_off()` is True, an offset after the log end is not an error: a new leader may have it."""
         self._fetch_service.is_cut_off = is_cut_off
+
+    @property
+    def remote(self) -> RemoteLogs | None:
+        """The records in the archive, or None if this broker has none."""
+        return self._hosted.remote
+
+    def use_archive(self, remote: RemoteLogs) -> None:
+        self._hosted.remote = remote
+
+    @property
+    def is_cut_off(self) -> bool:
+        """True if other brokers may lead its partitions by now."""
+        return self._fetch_service.is_cut_off()
 
     def start(self) -> None:
         """Start the regular tasks (checkpoints of high watermarks, ISR shrinks, retention) and the log cleaner."""
@@ -469,8 +486,8 @@ class ReplicaManager:
     ) -> TimestampedOffset:
         """Return the first offset at or after `timestamp_ms`.
 
-        Special timestamps: -1 latest offset, -2 earliest, -3 record with the largest timestamp. DEBUGGING_REPLICA gets the end of
-        the log from any replica, with the epoch of its last record.
+        Special timestamps: -1 latest offset, -2 earliest, -3 record with the largest timestamp, -4 earliest local, -5 latest tiered,
+        -6 earliest that is not tiered. DEBUGGING_REPLICA gets the end of the log from any replica, with the epoch of its last record.
         Raises OffsetNotAvailable while a new leader does not know the high watermark. Source: KIP-79, KIP-207.
         """
         hosted = self._hosted.find(partition)
@@ -480,11 +497,28 @@ class ReplicaManager:
             return TimestampedOffset(log.log_end_offset, NO_TIMESTAMP, log.epochs.epoch_at(log.log_end_offset - 1))
         hosted.require_leader(leader_epoch)
         try:
-            return await hosted.list_offset(timestamp_ms, isolation=isolation, is_follower=replica_id >= 0)
+            if timestamp_ms in (LATEST_TIERED_TIMESTAMP_MS, EARLIEST_PENDING_UPLOAD_TIMESTAMP_MS):
+                return await self._tiered_end(hosted, is_last=timestamp_ms == LATEST_TIERED_TIMESTAMP_MS)
+            is_remote = log.config.remote_storage_enable and (self.remote is not None or log.earliest_offset < log.log_start_offset)
+            search = (lambda *asked: require_archive(self.remote, hosted).find_time(*asked)) if is_remote else None
+            return await hosted.list_offset(timestamp_ms, isolation=isolation, is_follower=replica_id >= 0, search=search)
+        except StoreError as error:
+            raise KafkaStorageError(str(error)) from error
         except (StorageError, KafkaStorageError) as error:
             if hosted.log is not log:
                 raise NotLeaderOrFollower(f"{partition} has moved to another log directory") from error
             raise self.storage_failed(hosted, error) from error
+
+    async def _tiered_end(self, partition: Partition, *, is_last: bool) -> TimestampedOffset:
+        """Return the last offset in the archive, or the first one that is not there. Raises StoreError. Source: KIP-1005, KIP-1023."""
+        offset = UNKNOWN_OFFSET
+        if partition.log.config.remote_storage_enable:
+            end_offset = await require_archive(self.remote, partition).copied_end(partition)
+            if end_offset is not None:
+                offset = end_offset - 1 if is_last else end_offset
+            elif not is_last:
+                offset = partition.log.earliest_offset
+        return TimestampedOffset(offset, NO_TIMESTAMP, partition.log.epochs.epoch_at(offset))
 
     def end_offset_for_epoch(self, partition: TopicPartition, epoch: LeaderEpoch, *, leader_epoch: LeaderEpoch = NO_LEADER_EPOCH) -> EpochEnd:
         """Return the largest epoch up to `epoch` and its end offset, (-1, -1) if unknown. Source: KIP-101, KIP-279, KIP-320."""

@@ -268,8 +268,8 @@ class SharePartitionLeader:
         records, config = self.records, self.config()
         if records is None:
             return None
-        if self.partition.log.log_start_offset > records.start:
-            records.log_starts_at(self.partition.log.log_start_offset)
+        if self.partition.log.earliest_offset > records.start:
+            records.log_starts_at(self.partition.log.earliest_offset)
         offset = records.next_offset(config.rules)
         end = self.partition.last_stable_offset if config.isolation is Isolation.READ_COMMITTED else self.partition.high_watermark
         return offset if offset is not None and offset < end else None

@@ -66,6 +66,10 @@ class EpochCache:
         after = bisect_right(self._starts, offset)
         return self._epochs[after - 1] if after else NO_LEADER_EPOCH
 
+    def starts_between(self, start_offset: Offset, end_offset: Offset) -> list[Offset]:
+        """Return where epochs begin after `start_offset` and before `end_offset`."""
+        return self._starts[bisect_right(self._starts, start_offset) : bisect_left(self._starts, end_offset)]
+
     def truncate_from_end(self, end_offset: Offset) -> None:
         """Remove the epochs that begin at or after `end_offset`."""
         keep = bisect_left(self._starts, end_offset)

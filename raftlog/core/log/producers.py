@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import struct
 from collections import deque
-from collections.abc import Generator, Iterable, Mapping
+from collections.abc import Callable, Generator, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple, TypeAlias
 
@@ -381,16 +381,20 @@ class ProducerStates:
 
     def expire(self, now_ms: int, *, expiration_ms: int) -> Generator[None]:
         """Forget the producers without an open transaction that have not appended for `expiration_ms`. `now_ms` is monotonic."""
+        yield from self.forget(lambda _, state: now_ms - state.seen_ms >= expiration_ms)
+        for producer_id, verification in list(self._verifications.items()):
+            if now_ms - verification.began_ms >= expiration_ms:
+                del self._verifications[producer_id]
+
+    def forget(self, is_gone: Callable[[ProducerId, ProducerState], bool]) -> Generator[None]:
+        """Forget some of the producers that have no open transaction. Works in slices."""
         for count, producer_id in enumerate(list(self._merged()), 1):
             state = self.get(producer_id)
-            if state is not None and state.transaction_start is None and now_ms - state.seen_ms >= expiration_ms:
+            if state is not None and state.transaction_start is None and is_gone(producer_id, state):
                 self._unfreeze()
                 del self._states[producer_id]
             if count % PRODUCERS_PER_SLICE == 0:
                 yield
-        for producer_id, verification in list(self._verifications.items()):
-            if now_ms - verification.began_ms >= expiration_ms:
-                del self._verifications[producer_id]
 
     def clear(self) -> None:
         self._states, self._frozen = {}, {}

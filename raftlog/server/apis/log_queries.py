@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections import Counter
 from collections.abc import Mapping
 from typing import Any, Final
 
 from raftlog.broker.replication.reads import (
+    EARLIEST_LOCAL_TIMESTAMP_MS,
+    EARLIEST_PENDING_UPLOAD_TIMESTAMP_MS,
     EARLIEST_TIMESTAMP_MS,
+    LATEST_TIERED_TIMESTAMP_MS,
     LATEST_TIMESTAMP_MS,
     MAX_TIMESTAMP_MS,
     UNKNOWN_OFFSET,
@@ -26,9 +30,7 @@ from raftlog.server.authorization import guards
 from raftlog.server.authorization.items import Items
 from raftlog.server.dispatch.api import Api, Charge, answers
 
-EARLIEST_LOCAL_TIMESTAMP_MS: Final = -4
-LATEST_TIERED_TIMESTAMP_MS: Final = -5
-EARLIEST_PENDING_UPLOAD_TIMESTAMP_MS: Final = -6
+SEARCHES_AT_ONCE_MAX: Final = 16  # Searches by time in the archive wait for it together.
 OFFSET_NOT_AVAILABLE_FROM: Final = 5  # The version of ListOffsets that introduced this error code. Older ones get LEADER_NOT_AVAILABLE.
 
 # The version of ListOffsets that introduced each special timestamp.
@@ -40,8 +42,6 @@ SPECIAL_TIMESTAMPS: Final[Mapping[int, int]] = {
     LATEST_TIERED_TIMESTAMP_MS: 9,
     EARLIEST_PENDING_UPLOAD_TIMESTAMP_MS: 11,
 }
-# There is no tiered storage: no record is in it, and all are local.
-_TIERED: Final = frozenset({LATEST_TIERED_TIMESTAMP_MS, EARLIEST_PENDING_UPLOAD_TIMESTAMP_MS})
 _NOWHERE: Final = TimestampedOffset(UNKNOWN_OFFSET, NO_TIMESTAMP, NO_LEADER_EPOCH)
 
 
@@ -58,28 +58,29 @@ class LogQueryHandlers:
         Source: KIP-79, KIP-207 (OFFSET_NOT_AVAILABLE), KIP-734, KIP-1005, KIP-1023.
         """
         named = Counter((topic.name, item.partition_index) for topic in request.topics for item in topic.partitions)
+
+        async def answer(topic: str, item: Fields) -> Mapping[str, Any]:
+            try:
+                if named[topic, item.partition_index] > 1:
+                    raise InvalidRequest(f"{topic}-{item.partition_index} is in the request more than once")
+                found = await self._list_offset(context.api_version, request, TopicPartition(topic, item.partition_index), item)
+                code = ErrorCode.none
+            except ApiError as error:
+                found, code = _NOWHERE, error.code
+                if code is ErrorCode.offset_not_available and context.api_version < OFFSET_NOT_AVAILABLE_FROM:
+                    code = ErrorCode.leader_not_available
+            result = {"timestamp": found.timestamp_ms, "offset": found.offset, "leader_epoch": found.leader_epoch}
+            return {"partition_index": item.partition_index, "error_code": code, **result}
+
         topics = []
         for topic in request.topics:
-            partitions = []
-            for item in topic.partitions:
-                try:
-                    if named[topic.name, item.partition_index] > 1:
-                        raise InvalidRequest(f"{topic.name}-{item.partition_index} is in the request more than once")
-                    found = await self._list_offset(context.api_version, request, TopicPartition(topic.name, item.partition_index), item)
-                    code = ErrorCode.none
-                except ApiError as error:
-                    found, code = _NOWHERE, error.code
-                    if code is ErrorCode.offset_not_available and context.api_version < OFFSET_NOT_AVAILABLE_FROM:
-                        code = ErrorCode.leader_not_available
-                partitions.append(
-                    {
-                        "partition_index": item.partition_index,
-                        "error_code": code,
-                        "timestamp": found.timestamp_ms,
-                        "offset": found.offset,
-                        "leader_epoch": found.leader_epoch,
-                    }
-                )
+            partitions: list[Mapping[str, Any]] = []
+            for start in range(0, len(topic.partitions), SEARCHES_AT_ONCE_MAX):
+                items = topic.partitions[start : start + SEARCHES_AT_ONCE_MAX]
+                if self._replicas.remote is not None and any(item.timestamp >= 0 for item in items):
+                    partitions += await asyncio.gather(*(answer(topic.name, item) for item in items))
+                else:
+                    partitions += [await answer(topic.name, item) for item in items]
             topics.append({"name": topic.name, "partitions": partitions})
         return {"topics": topics}
 
@@ -89,16 +90,13 @@ class LogQueryHandlers:
             since = SPECIAL_TIMESTAMPS.get(timestamp_ms)
             if since is None or version < since:
                 raise UnsupportedVersion(f"ListOffsets v{version} has no timestamp {timestamp_ms}")
-        is_tiered = timestamp_ms in _TIERED
-        found = await self._replicas.list_offset(
+        return await self._replicas.list_offset(
             partition,
-            # For tiered records, only to check that this broker leads the partition.
-            EARLIEST_TIMESTAMP_MS if is_tiered or timestamp_ms == EARLIEST_LOCAL_TIMESTAMP_MS else timestamp_ms,
+            timestamp_ms,
             leader_epoch=item.current_leader_epoch,
             isolation=Isolation.READ_COMMITTED if request.isolation_level == Isolation.READ_COMMITTED else Isolation.READ_UNCOMMITTED,
             replica_id=request.replica_id,
         )
-        return _NOWHERE if is_tiered else found
 
     @answers(Api(ApiKey.OFFSET_FOR_LEADER_EPOCH, (2, 4), needs=guards.offset_for_leader_epoch, charge=Charge.NOTHING))
     def offset_for_leader_epoch(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:

@@ -217,7 +217,7 @@ def _of_topics(broker: BrokerRole) -> Generator[None, None, list[Any]]:
             total[place] += value
         if partition.leading is not None and len(ends.samples) < OFFSETS_MAX:
             ends.add_metric([topic, str(number)], partition.high_watermark)
-            starts.add_metric([topic, str(number)], partition.log.log_start_offset)
+            starts.add_metric([topic, str(number)], partition.log.earliest_offset)
         yield
     found: list[Any] = [ends, starts]
     for place, (kind, name, text) in enumerate(

@@ -1,0 +1,25 @@
+"""The topics that brokers create for themselves: those of the coordinators, and that of tiered storage."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Final
+
+from raftlog.config.node import Settings
+from raftlog.core.coordinators.shard import InternalTopic
+from raftlog.core.coordinators.tenants import TENANTS
+from raftlog.ids import REMOTE_METADATA_TOPIC, TopicName
+
+REMOTE_METADATA_SEGMENT_BYTES: Final = 100 * 2**20
+
+
+def _remote_metadata(settings: Settings) -> InternalTopic:
+    """Replicas delete segments because of its records, so no power loss may take them back."""
+    counts = settings.rlmm_config_remote_log_metadata_topic_num_partitions, settings.rlmm_config_remote_log_metadata_topic_replication_factor
+    return InternalTopic(*counts, REMOTE_METADATA_SEGMENT_BYTES, min_isr=2, is_compacted=False, is_durable=True)
+
+
+OWN_TOPICS: Final[Mapping[TopicName, Callable[[Settings], InternalTopic]]] = {
+    **{name: tenant.topic_settings for name, tenant in TENANTS.items()},
+    REMOTE_METADATA_TOPIC: _remote_metadata,
+}

@@ -1,0 +1,60 @@
+"""What replication needs from tiered storage. `broker/tiering` offers it on brokers that have an archive."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from typing import NamedTuple, Protocol
+
+from raftlog.broker.replication.partition import Partition
+from raftlog.environment import Buffer
+from raftlog.errors import StoreError
+from raftlog.ids import LeaderEpoch, Offset, ProducerId
+from raftlog.storage.timestamps import TimestampOffset
+
+
+class RemoteRecords(NamedTuple):
+    """Whole batches, and the aborted transactions among them if only committed records were asked for."""
+
+    batches: Buffer
+    aborted: Sequence[tuple[ProducerId, Offset]] = ()
+
+
+class RemoteEnd(NamedTuple):
+    """The state of a log at the end of a remote segment, from which a follower can continue."""
+
+    offset: Offset
+    epochs: Sequence[tuple[LeaderEpoch, Offset]]
+    producers: Buffer
+
+
+class RemoteLogs(Protocol):
+    """The records of this broker's partitions in the archive. Each coroutine raises StoreError."""
+
+    @property
+    def fetch_wait_ms(self) -> int:
+        """How long a fetch waits for the archive."""
+
+    @property
+    def partitions_per_fetch_max(self) -> int:
+        """So many partitions of one fetch are read at the same time. What was read for more would not stay in the cache."""
+
+    async def read(
+        self, partition: Partition, offset: Offset, *, size_bytes_max: int, end_offset: Offset, minimum_one_batch: bool, is_committed: bool
+    ) -> RemoteRecords:
+        """Return batches from an offset below the local log. If this is cancelled, what it has asked for still reaches the cache."""
+
+    async def find_time(self, partition: Partition, timestamp_ms: int | None) -> TimestampOffset | None:
+        """Return the first record of both tiers at or after a time, or with the largest one for None. Also raises RequestTimedOut."""
+
+    async def copied_end(self, partition: Partition) -> Offset | None:
+        """Return the offset after the last record of the log that the archive has, or None if it has none."""
+
+    async def end_after(self, partition: Partition, offset: Offset, *, is_in_leader: Callable[[LeaderEpoch, Offset], Awaitable[bool]]) -> RemoteEnd:
+        """Return the end of a segment that reaches `offset`. `is_in_leader` tells whether the leader has an epoch up to an end offset."""
+
+
+def require_archive(remote: RemoteLogs | None, partition: Partition) -> RemoteLogs:
+    """Raises StoreError if this broker has no archive."""
+    if remote is None:
+        raise StoreError(f"{partition.name} is tiered, but this broker has no archive: set archive.url")
+    return remote

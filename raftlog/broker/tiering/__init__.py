@@ -1,0 +1,13 @@
+"""Tiered storage on a broker (KIP-405). Only a broker with `archive.url` imports this package.
+
+tiering.py          puts the parts together, and looks at each tiered partition regularly. Start here
+archive.py          what the parts share: the store, the claim, the catalog, the settings and the counters
+claim.py            which cluster may write to the archive
+metadata_topic.py   reads and writes `__remote_log_metadata`, and keeps the catalog's snapshot
+tier.py             how far one replica is in the archive; its local retention
+uploads.py          a leader copies ranges of its log
+removals.py         a leader applies the retention, and deletes the segments that nobody needs
+remote_logs.py      serves fetches, searches by time and new followers
+remote_files.py     the objects of remote segments, checked and cached
+cache.py            a cache of limited size whose loads outlive their callers
+"""

@@ -1,0 +1,110 @@
+"""What the parts of tiered storage share on one broker."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import AsyncIterable, AsyncIterator, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from raftlog.broker.tiering.claim import Claim
+from raftlog.broker.tiering.metadata_topic import MetadataTopic
+from raftlog.config.node import Settings
+from raftlog.core.replication.throttle import Throttle
+from raftlog.core.tiering.objects import INDEXES, LOG, MANIFEST, encode_objects
+from raftlog.core.tiering.segments import RemoteName
+from raftlog.environment import Buffer, Environment, ObjectStore
+from raftlog.errors import StoreError
+from raftlog.storage.extracts import Extract
+
+PROBLEMS_MAX: Final = 100  # More are counted, but neither kept nor logged.
+
+logger = logging.getLogger(__name__)
+
+
+@dataclass(slots=True)
+class Traffic:
+    """The requests of one kind since the broker started."""
+
+    count: int = 0
+    size_bytes: int = 0
+    error_count: int = 0
+
+
+class Archive:
+    """`problems` has the last error of each work that has not succeeded since."""
+
+    def __init__(self, environment: Environment, settings: Settings, store: ObjectStore, claim: Claim, topic: MetadataTopic) -> None:
+        self.clock = environment.clock
+        self.random = environment.random
+        self.settings = settings
+        self.store = store
+        self.claim = claim
+        self.topic = topic
+        self.copies, self.fetches, self.deletes = Traffic(), Traffic(), Traffic()
+        self.problems: dict[str, str] = {}
+        self._copy_throttle = Throttle(settings.remote_log_manager_copy_max_bytes_per_second, now_ms=self.clock.monotonic_ms())
+        self._fetch_throttle = Throttle(settings.remote_log_manager_fetch_max_bytes_per_second, now_ms=self.clock.monotonic_ms())
+
+    def reconfigure(self, settings: Settings) -> None:
+        self.settings = settings
+        self._copy_throttle.set_rate(settings.remote_log_manager_copy_max_bytes_per_second, now_ms=self.clock.monotonic_ms())
+        self._fetch_throttle.set_rate(settings.remote_log_manager_fetch_max_bytes_per_second, now_ms=self.clock.monotonic_ms())
+
+    def failed(self, work: str, error: Exception) -> None:
+        """Note a failure. It is logged once, however often the work is tried again."""
+        if work not in self.problems:
+            if len(self.problems) == PROBLEMS_MAX:
+                return
+            logger.error("%s failed, and is tried again: %s", work, error)
+        self.problems[work] = str(error)
+
+    def succeeded(self, work: str) -> None:
+        if self.problems.pop(work, None) is not None:
+            logger.info("%s works again", work)
+
+    async def put_segment(self, key: str, name: RemoteName, found: Extract, content: AsyncIterable[Buffer]) -> None:
+        """Write the objects of a segment, and make sure that the store has them. Raises StoreError, and what `content` raises."""
+        indexes, manifest = encode_objects(name, found.segment, found.indexes, found.blocks, broker_id=self.settings.node_id)
+        self.copies.count += 1
+        try:
+            await self.store.put_parts(key + LOG, self._paced(content))
+            await self.store.put(key + INDEXES, indexes)
+            await self._require_size(key + LOG, found.segment.size_bytes)
+            await self._require_size(key + INDEXES, len(indexes))
+            await self.claim.confirm()  # A restore counts each segment that has a manifest.
+            await self.store.put(key + MANIFEST, manifest)
+            await self._require_size(key + MANIFEST, len(manifest))
+        except StoreError:
+            self.copies.error_count += 1
+            raise
+        self.copies.size_bytes += found.segment.size_bytes
+
+    async def _require_size(self, key: str, size_bytes: int) -> None:
+        if (stored_bytes := await self.store.size(key)) != size_bytes:
+            raise StoreError(f"the archive has {stored_bytes} bytes of {key}, although {size_bytes} were written")
+
+    async def _paced(self, content: AsyncIterable[Buffer]) -> AsyncIterator[Buffer]:
+        async for part in content:
+            await self._take(self._copy_throttle, len(part))
+            yield part
+
+    async def delete_segments(self, keys: Sequence[str]) -> None:
+        """Delete the objects of segments. The caller confirms the claim first. Raises StoreError."""
+        self.deletes.count += len(keys)
+        try:
+            await self.store.delete([key + MANIFEST for key in keys])
+            await self.store.delete([key + suffix for key in keys for suffix in (LOG, INDEXES)])
+        except StoreError:
+            self.deletes.error_count += len(keys)
+            raise
+
+    async def pace_fetch(self, size_bytes: int) -> None:
+        """Wait until the quota of reads allows so many bytes."""
+        await self._take(self._fetch_throttle, size_bytes)
+
+    async def _take(self, throttle: Throttle, size_bytes: int) -> None:
+        while pause_ms := throttle.pause_ms(now_ms=self.clock.monotonic_ms()):  # noqa: ASYNC110 - Time alone ends the pause.
+            await asyncio.sleep(pause_ms / 1000)
+        throttle.record(size_bytes, now_ms=self.clock.monotonic_ms())

@@ -1,0 +1,83 @@
+"""A cache of limited size. A load is shared by all who wait for it, and finishes even if they give up (KIP-1018)."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import OrderedDict
+from collections.abc import Awaitable, Callable, Hashable
+from typing import Any, Final, TypeAlias, TypeVar
+
+from raftlog.errors import StoreError
+
+LOADS_MAX: Final = 32  # At the same time. Each holds a block, or the indexes of a segment.
+PREFETCHES_MAX: Final = 24  # The other loads are left to those that somebody waits for.
+ENTRY_BYTES: Final = 500  # Counted for each entry besides its content.
+
+Value = TypeVar("Value")
+Load: TypeAlias = Callable[[], Awaitable[tuple[Value, int]]]
+"""Returns a value and its size in bytes, or raises StoreError."""
+
+
+class Cache:
+    """Drops the entries that were not used for the longest time."""
+
+    def __init__(self, size_bytes_max: int) -> None:
+        self.size_bytes = 0
+        self.size_bytes_max = size_bytes_max
+        self._entries: OrderedDict[Hashable, tuple[Any, int]] = OrderedDict()
+        self._loads: dict[Hashable, asyncio.Task[Any]] = {}
+
+    async def get(self, key: Hashable, load: Load[Value]) -> Value:
+        """Return the value of a key, which is loaded if necessary. Raises StoreError."""
+        while key not in self._entries and key not in self._loads and len(self._loads) >= LOADS_MAX:
+            await asyncio.wait(self._loads.values(), return_when=asyncio.FIRST_COMPLETED)
+        value: Value
+        if key in self._entries:
+            self._entries.move_to_end(key)
+            value = self._entries[key][0]
+            return value
+        task = self._loads.get(key) or self._begin(key, load)
+        await asyncio.wait([task])
+        if task.cancelled():
+            raise StoreError("this broker is stopping")
+        value = task.result()
+        return value
+
+    def prefetch(self, key: Hashable, load: Load[Any]) -> None:
+        """Begin to load a key, unless many loads are under way."""
+        if key not in self._entries and key not in self._loads and len(self._loads) < PREFETCHES_MAX:
+            self._begin(key, load)
+
+    def peek(self, key: Hashable) -> Any:
+        """Return the value of a key if it is there, else None."""
+        return self._entries[key][0] if key in self._entries else None
+
+    def forget(self, key: Hashable) -> None:
+        if key in self._entries:
+            self.size_bytes -= self._entries.pop(key)[1]
+
+    def demote(self, key: Hashable) -> None:
+        """Drop this entry before all others: its reader is done with it."""
+        if key in self._entries:
+            self._entries.move_to_end(key, last=False)
+
+    def _begin(self, key: Hashable, load: Load[Any]) -> asyncio.Task[Any]:
+        task = self._loads[key] = asyncio.get_running_loop().create_task(self._load(key, load))
+        task.add_done_callback(lambda _: task.cancelled() or task.exception())  # Nobody may be waiting for the error.
+        return task
+
+    async def _load(self, key: Hashable, load: Load[Value]) -> Value:
+        try:
+            value, size_bytes = await load()
+        finally:
+            del self._loads[key]
+        while self._entries and self.size_bytes + size_bytes + ENTRY_BYTES > self.size_bytes_max:
+            self.forget(next(iter(self._entries)))
+        self._entries[key] = (value, size_bytes + ENTRY_BYTES)
+        self.size_bytes += size_bytes + ENTRY_BYTES
+        return value
+
+    async def close(self) -> None:
+        for task in self._loads.values():
+            task.cancel()
+        await asyncio.gather(*self._loads.values(), return_exceptions=True)

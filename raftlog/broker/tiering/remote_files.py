@@ -1,0 +1,148 @@
+"""Reads the objects of remote segments: checked against their manifests, cached, and ahead of consumers."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
+from functools import partial
+from typing import Final, NamedTuple
+
+from raftlog.broker.tiering.archive import Archive
+from raftlog.broker.tiering.cache import Cache
+from raftlog.core.log.producers import ProducerStates
+from raftlog.core.tiering.objects import BLOCK_BYTES, INDEXES, LOG, MANIFEST, Indexes, Manifest, key_of
+from raftlog.core.tiering.segments import RemoteName, RemoteSegment
+from raftlog.environment import Buffer
+from raftlog.errors import CorruptMessage, ObjectDamaged, StoreError, UnsupportedForMessageFormat
+from raftlog.ids import Offset
+from raftlog.protocol.checksum import crc32c
+from raftlog.slices import in_slices
+
+READ_TIMEOUT_MS: Final = 60_000  # For one block. A store that hangs must not keep its loads for ever.
+READING: Final = "reading from the archive"
+
+
+class Source(NamedTuple):
+    """A remote segment, and the key of its objects."""
+
+    key: str
+    segment: RemoteSegment
+
+    @classmethod
+    def of(cls, name: RemoteName, segment: RemoteSegment) -> Source:
+        return cls(key_of(name, segment), segment)
+
+
+class RemoteFiles:
+    """Each coroutine raises StoreError, or ObjectDamaged."""
+
+    def __init__(self, archive: Archive) -> None:
+        self._archive = archive
+        self.cache = Cache(archive.settings.archive_cache_bytes)
+
+    async def manifest(self, source: Source) -> Manifest:
+        return await self.cache.get((source.key, MANIFEST), partial(self._load_manifest, source))
+
+    async def indexes(self, source: Source) -> Indexes:
+        return await self.cache.get((source.key, INDEXES), partial(self._load_indexes, source, await self.manifest(source)))
+
+    async def oldest_open(self, source: Source) -> Offset | None:
+        """Return where the oldest transaction begins that is open at the end of a segment, or None."""
+
+        async def load(indexes: Indexes) -> tuple[Offset | None, int]:
+            return (await self.producers(source, indexes)).transactions.oldest_start, 0
+
+        return await self.cache.get((source.key, "open"), partial(load, await self.indexes(source)))
+
+    async def producers(self, source: Source, indexes: Indexes) -> ProducerStates:
+        """Return the producers as of the end of a segment."""
+        with self.checking(source, INDEXES):
+            return await in_slices(ProducerStates.from_snapshot(indexes.producers, end_offset=source.segment.end_offset, now_ms=0))
+
+    async def read(self, source: Source, position: int, size_bytes: int) -> Buffer:
+        """Return bytes of the log, fewer at its end."""
+        end = min(position + size_bytes, source.segment.size_bytes)
+        numbers = range(position // BLOCK_BYTES, (end - 1) // BLOCK_BYTES + 1)
+        manifest = await self.manifest(source)
+        for number in numbers[1:]:
+            self.cache.prefetch((source.key, number), partial(self._load_block, source, manifest, number))
+        parts = []
+        for number in numbers:
+            block = await self.cache.get((source.key, number), partial(self._load_block, source, manifest, number))
+            parts.append(memoryview(block)[max(position - number * BLOCK_BYTES, 0) : end - number * BLOCK_BYTES])
+        return parts[0] if len(parts) == 1 else b"".join(parts)
+
+    def read_ahead(self, source: Source, position: int, block_count: int) -> int:
+        """Begin to load blocks of the log from a position on. Return how many of them lie beyond its end."""
+        first = position // BLOCK_BYTES
+        self.cache.demote((source.key, first - 1))
+        numbers = range(first, min(first + block_count, (source.segment.size_bytes - 1) // BLOCK_BYTES + 1))
+        manifest = self.cache.peek((source.key, MANIFEST))
+        if manifest is None:
+            self.cache.prefetch((source.key, MANIFEST), partial(self._load_manifest, source))
+        else:
+            for number in numbers:
+                self.cache.prefetch((source.key, number), partial(self._load_block, source, manifest, number))
+        return block_count - len(numbers)
+
+    @contextmanager
+    def checking(self, source: Source, suffix: str, *, forgets: bool = True) -> Iterator[None]:
+        """Turn an error in the content of an object into ObjectDamaged. With `forgets`, the segment is read again next time: it may be repaired."""
+        try:
+            yield
+        except (ValueError, CorruptMessage, UnsupportedForMessageFormat) as error:
+            for key in (MANIFEST, INDEXES, *range(source.segment.size_bytes // BLOCK_BYTES + 1)) if forgets else (MANIFEST,):
+                self.cache.forget((source.key, key))
+            offsets = f"{source.segment.start_offset} to {source.segment.end_offset - 1}"
+            damage = ObjectDamaged(f"{source.key}{suffix}, which has the offsets {offsets}, can't be used: {error}")
+            self._archive.failed(f"reading {source.key}", damage)
+            raise damage from None
+
+    async def _load_manifest(self, source: Source) -> tuple[Manifest, int]:
+        content = await self._get(source.key + MANIFEST)
+        with self.checking(source, MANIFEST):
+            manifest = Manifest.parse(content)
+            segment, blocks = manifest.described()[1], None if manifest.checksums is None else manifest.checksums.blocks
+            if (segment.id, segment.size_bytes) != (source.segment.id, source.segment.size_bytes):
+                raise ValueError("it describes another segment")
+            if blocks is not None and len(blocks) != (segment.size_bytes - 1) // BLOCK_BYTES + 1:
+                raise ValueError("it lacks checksums")
+        return manifest, 4 * len(content)
+
+    async def _load_indexes(self, source: Source, manifest: Manifest) -> tuple[Indexes, int]:
+        content = await self._get(source.key + INDEXES)
+        with self.checking(source, INDEXES):
+            return Indexes.parse(manifest, content), len(content)
+
+    async def _load_block(self, source: Source, manifest: Manifest, number: int) -> tuple[Buffer, int]:
+        start, end = number * BLOCK_BYTES, min((number + 1) * BLOCK_BYTES, source.segment.size_bytes)
+        await self._archive.pace_fetch(end - start)
+        content = await self._get(source.key + LOG, start=start, end=end)
+        with self.checking(source, LOG, forgets=False):
+            if len(content) != end - start:
+                raise ValueError(f"it is shorter than {source.segment.size_bytes} bytes")
+            if manifest.checksums is not None and crc32c(content) != manifest.checksums.blocks[number]:
+                raise ValueError(f"its bytes {start} to {end - 1} do not match their checksum")
+        return content, len(content)
+
+    async def _get(self, key: str, *, start: int = 0, end: int | None = None) -> Buffer:
+        archive = self._archive
+        archive.fetches.count += 1
+        try:
+            content = await _in_time(partial(archive.store.get, key, start=start, end=end))
+        except StoreError as error:
+            archive.fetches.error_count += 1
+            archive.failed(READING, error)
+            raise
+        archive.succeeded(READING)
+        archive.fetches.size_bytes += len(content)
+        return content
+
+
+async def _in_time(get: Callable[[], Awaitable[Buffer]]) -> Buffer:
+    try:
+        async with asyncio.timeout(READ_TIMEOUT_MS / 1000):
+            return await get()
+    except TimeoutError:
+        raise StoreError(f"the archive did not answer within {READ_TIMEOUT_MS // 1000} s") from None

@@ -1,0 +1,292 @@
+"""Serves the records of this broker's partitions that are in the archive: fetches, searches by time, and the start of new followers."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import OrderedDict
+from collections.abc import Awaitable, Callable, Generator
+from typing import Final, NamedTuple
+
+from raftlog.broker.replication.partition import Partition
+from raftlog.broker.replication.remote import RemoteEnd, RemoteRecords
+from raftlog.broker.tiering.archive import Archive
+from raftlog.broker.tiering.remote_files import RemoteFiles, Source
+from raftlog.broker.tiering.tier import Tier, remote_name
+from raftlog.core.log.epochs import EpochCache
+from raftlog.core.tiering.objects import BLOCK_BYTES, INDEXES, LOG
+from raftlog.core.tiering.retention import PARTS_PER_SLICE, start_after_deletions
+from raftlog.core.tiering.segments import Part
+from raftlog.environment import Buffer
+from raftlog.errors import CorruptMessage, OffsetOutOfRange, RequestTimedOut, StoreError
+from raftlog.ids import REMOTE_METADATA_TOPIC, LeaderEpoch, Offset, ProducerId
+from raftlog.protocol.batches import HEADER_BYTES, iterate_batches, parse_header, size_at, verify
+from raftlog.protocol.control_records import encode_skip
+from raftlog.slices import in_slices
+from raftlog.storage import timestamps
+from raftlog.storage.consumer_reads import reaches
+from raftlog.storage.timestamps import TimestampOffset
+
+READ_BYTES_MAX: Final = 4 * BLOCK_BYTES  # Of one partition for one fetch.
+SEARCH_BYTES: Final = 64 * 1024
+BATCHES_PER_SLICE: Final = 300  # Less than a millisecond.
+ABORTED_PER_SLICE: Final = 1000
+AHEAD_BLOCKS_MAX: Final = 24  # With 50 ms for each request, they allow more than 400 MiB/s.
+CURSORS_MAX: Final = 1024
+READER_MS: Final = 2000  # A consumer shares the memory for reading ahead until it has not fetched for this time.
+
+
+class _Cursor(NamedTuple):
+    """Where a consumer will continue in a segment, when it has last read, and how many blocks are loaded ahead of it."""
+
+    position: int
+    read_ms: int
+    ahead_blocks: int
+
+
+class _Batches(NamedTuple):
+    size_bytes: int
+    end_offset: Offset
+    has_transactions: bool
+
+
+class ArchivedLogs:
+    """See `RemoteLogs`."""
+
+    def __init__(self, archive: Archive, files: RemoteFiles, tier_of: Callable[[Partition], Tier]) -> None:
+        self._archive = archive
+        self._files = files
+        self._tier_of = tier_of
+        self._cursors: OrderedDict[tuple[str, Offset], _Cursor] = OrderedDict()  # The one that was used last comes last.
+
+    @property
+    def fetch_wait_ms(self) -> int:
+        return self._archive.settings.remote_fetch_max_wait_ms
+
+    @property
+    def partitions_per_fetch_max(self) -> int:
+        return self._files.cache.size_bytes_max // (4 * BLOCK_BYTES)
+
+    # --- Finding segments ---
+
+    def _known_part(self, partition: Partition, offset: Offset) -> Part | None:
+        log = partition.log
+        return self._archive.topic.catalog.of(remote_name(partition)).part_at(offset, log.epochs, end_offset=log.log_end_offset)
+
+    async def _part(self, partition: Partition, offset: Offset) -> Part:
+        """Return the segment with an offset that is not local. Raises OffsetOutOfRange if it was deleted."""
+        if (part := self._known_part(partition, offset)) is not None:
+            return part
+        remote, log = (await self._archive.topic.sync()).of(remote_name(partition)), partition.log
+        partition.advance_start(start_after_deletions(remote, log.epochs, start_offset=log.earliest_offset, local_start_offset=log.log_start_offset))
+        if offset < log.earliest_offset:
+            raise OffsetOutOfRange(f"offset {offset} of {partition.name} was deleted")
+        if (part := self._known_part(partition, offset)) is not None:
+            return part
+        error = StoreError(f"offset {offset} is not on this broker, and {REMOTE_METADATA_TOPIC} names no segment with it")
+        self._archive.failed(f"reading {partition.name}", error)
+        raise error
+
+    async def copied_end(self, partition: Partition) -> Offset | None:
+        tier = self._tier_of(partition)
+        await tier.update(await self._archive.topic.sync())
+        return tier.copied_end if tier.copied_end > partition.log.earliest_offset else None
+
+    async def end_after(self, partition: Partition, offset: Offset, *, is_in_leader: Callable[[LeaderEpoch, Offset], Awaitable[bool]]) -> RemoteEnd:
+        name = remote_name(partition)
+        for segment in sorted((await self._archive.topic.sync()).of(name).reaching(offset), key=lambda segment: segment.end_offset):
+            if await is_in_leader(segment.epoch_at(segment.end_offset), segment.end_offset):
+                source = Source.of(name, segment)
+                indexes = await self._files.indexes(source)
+                await self._files.producers(source, indexes)  # Only to check them.
+                with self._files.checking(source, INDEXES):
+                    return RemoteEnd(segment.end_offset, EpochCache.from_text(bytes(indexes.epochs).decode()).entries(), indexes.producers)
+        raise StoreError(f"no segment in the archive reaches offset {offset} of the leader's log")
+
+    # --- Fetches ---
+
+    async def read(
+        self, partition: Partition, offset: Offset, *, size_bytes_max: int, end_offset: Offset, minimum_one_batch: bool, is_committed: bool
+    ) -> RemoteRecords:
+        if offset >= end_offset:
+            return RemoteRecords(b"")
+        part = await self._part(partition, offset)
+        source, end_offset = Source.of(remote_name(partition), part.segment), min(end_offset, part.end_offset)
+        with self._files.checking(source, LOG):
+            position = await self._first_with_record(partition, source, offset)
+            head = await self._files.read(source, position, HEADER_BYTES) if position < source.segment.size_bytes else b""
+            if not len(head) or parse_header(head).base_offset >= end_offset:  # The topic was once compacted.
+                return RemoteRecords(encode_skip(end_offset - 1, epoch=partition.log.epochs.epoch_at(end_offset - 1)))
+            size_bytes = max(min(size_bytes_max, READ_BYTES_MAX), size_at(head) if minimum_one_batch or size_at(head) <= size_bytes_max else 0)
+            if size_bytes < size_at(head):
+                return RemoteRecords(b"")
+            content = await self._files.read(source, position, size_bytes)
+            is_checked = (await self._files.manifest(source)).checksums is not None
+            found = await in_slices(_whole_batches(content, end_offset=end_offset, segment_end=source.segment.end_offset, is_checked=is_checked))
+        aborted = await self._aborted(partition, part, found.end_offset) if is_committed and found.has_transactions else ()
+        if found.size_bytes:
+            self._move_on(partition, source, offset, found.end_offset, position + found.size_bytes)
+        return RemoteRecords(memoryview(content)[: found.size_bytes], aborted)
+
+    async def _first_with_record(self, partition: Partition, source: Source, offset: Offset) -> int:
+        """Return the position of the first batch that has a record at or after `offset`, or the size of the segment."""
+        position = await self._start_for(source, offset)
+        while position < source.segment.size_bytes:
+            content = await self._batches_at(source, position)
+            for header, batch in iterate_batches(content):
+                if (
+                    header.last_offset >= offset
+                    and header.record_count
+                    and (header.base_offset >= offset or await reaches(partition.log, offset, header, batch))
+                ):
+                    return position
+                position += verify(batch).size_bytes
+            await asyncio.sleep(0)
+        return position
+
+    async def _start_for(self, source: Source, offset: Offset) -> int:
+        """Return the position of a batch from which to search for `offset`."""
+        cursor = self._cursors.get((source.key, offset))
+        if cursor is not None or offset <= source.segment.start_offset:
+            return 0 if cursor is None else cursor.position
+        position = (await self._files.indexes(source)).position_for(offset - source.segment.start_offset)
+        if not 0 < position < source.segment.size_bytes:
+            return 0
+        try:
+            return position if verify(await self._batches_at(source, position)).base_offset <= offset else 0
+        except CorruptMessage:  # The index of a segment from Kafka has no checksum.
+            return 0
+
+    async def _batches_at(self, source: Source, position: int) -> Buffer:
+        """Return at least one whole batch, and perhaps a part of another one."""
+        content = await self._files.read(source, position, max(HEADER_BYTES, min(SEARCH_BYTES, -position % BLOCK_BYTES or BLOCK_BYTES)))
+        size_bytes = parse_header(content).size_bytes
+        if not HEADER_BYTES <= size_bytes <= source.segment.size_bytes - position:
+            raise CorruptMessage(f"the batch at byte {position} does not fit")
+        return content if size_bytes <= len(content) else await self._files.read(source, position, size_bytes)
+
+    def _move_on(self, partition: Partition, source: Source, offset: Offset, next_offset: Offset, position: int) -> None:
+        """Remember where a consumer continues, and read ahead of it: further with each fetch, but within its share of the cache."""
+        now_ms, before = self._archive.clock.monotonic_ms(), self._cursors.pop((source.key, offset), None)
+        reader_count = 1
+        for cursor in reversed(self._cursors.values()):
+            if now_ms - cursor.read_ms > READER_MS or reader_count > self.partitions_per_fetch_max * 2:
+                break
+            reader_count += 1
+        share = self._files.cache.size_bytes_max // (2 * BLOCK_BYTES * reader_count)
+        ahead_blocks = min(0 if before is None else 2 * before.ahead_blocks + 2, share, AHEAD_BLOCKS_MAX)
+        places = [(source, position)] if next_offset < source.segment.end_offset else []
+        left_blocks = self._files.read_ahead(source, position, ahead_blocks) if places else ahead_blocks
+        end_offset = source.segment.end_offset
+        while (left_blocks or not places) and end_offset < partition.log.log_start_offset and (part := self._known_part(partition, end_offset)):
+            if part.segment.start_offset != end_offset:
+                break
+            places.append((Source.of(remote_name(partition), part.segment), 0))
+            left_blocks, end_offset = self._files.read_ahead(*places[-1], left_blocks), part.segment.end_offset
+        if places:
+            self._cursors[places[0][0].key, next_offset] = _Cursor(places[0][1], now_ms, ahead_blocks)
+        if len(self._cursors) > CURSORS_MAX:
+            self._cursors.popitem(last=False)
+
+    async def _aborted(self, partition: Partition, part: Part, end_offset: Offset) -> list[tuple[ProducerId, Offset]]:
+        """Return the aborted transactions with records from the start of a part to `end_offset`. Their markers may be in any later segment."""
+        log, found = partition.log, list[tuple[ProducerId, Offset]]()
+        while True:
+            source = Source.of(remote_name(partition), part.segment)
+            for number, aborted in enumerate((await self._files.indexes(source)).aborted_from(part.start_offset), 1):
+                if aborted.last_offset >= part.end_offset:
+                    break
+                if aborted.first_offset < end_offset:
+                    found.append((aborted.producer_id, aborted.first_offset))
+                if aborted.last_stable_offset >= end_offset:
+                    return found
+                if number % ABORTED_PER_SLICE == 0:
+                    await asyncio.sleep(0)
+            if part.end_offset == part.segment.end_offset:
+                oldest = await self._files.oldest_open(source)
+                if oldest is None or oldest >= end_offset:
+                    return found
+            if part.end_offset >= log.log_start_offset and self._known_part(partition, part.end_offset) is None:
+                return found + [(each.producer_id, each.first_offset) for each in log.segments.aborted_between(part.end_offset, end_offset)]
+            part = await self._part(partition, part.end_offset)
+
+    # --- Searches by time ---
+
+    async def find_time(self, partition: Partition, timestamp_ms: int | None) -> TimestampOffset | None:
+        timeout_ms = self._archive.settings.remote_list_offsets_request_timeout_ms
+        try:
+            async with asyncio.timeout(timeout_ms / 1000):
+                return await (self._newest(partition) if timestamp_ms is None else self._search(partition, timestamp_ms))
+        except TimeoutError:
+            raise RequestTimedOut(f"the archive did not find a time in {partition.name} within {timeout_ms} ms") from None
+
+    async def _next_part(self, partition: Partition, offset: Offset) -> Part | None:
+        """Return the segment with the first record from `offset` on, or None if that record is local."""
+        log = partition.log
+        while (offset := max(offset, log.earliest_offset)) < log.log_start_offset:
+            try:
+                return await self._part(partition, offset)
+            except OffsetOutOfRange:
+                continue
+        return None
+
+    async def _search(self, partition: Partition, timestamp_ms: int) -> TimestampOffset | None:
+        log, offset, count = partition.log, 0, 0
+        while True:
+            while (part := await self._next_part(partition, offset)) is not None:
+                if part.segment.max_timestamp_ms >= timestamp_ms and (found := await self._search_in(partition, part, timestamp_ms)) is not None:
+                    return found
+                offset, count = part.end_offset, count + 1
+                if count % PARTS_PER_SLICE == 0:
+                    await asyncio.sleep(0)
+            local_start_offset = log.log_start_offset
+            found = await timestamps.offset_for_timestamp(log, timestamp_ms)
+            if log.log_start_offset == local_start_offset:  # Otherwise a segment has left the disk meanwhile.
+                return found
+
+    async def _search_in(self, partition: Partition, part: Part, timestamp_ms: int) -> TimestampOffset | None:
+        source = Source.of(remote_name(partition), part.segment)
+        indexes = await self._files.indexes(source)
+        offset = max(part.start_offset, part.segment.start_offset + indexes.relative_offset_for(timestamp_ms))
+        with self._files.checking(source, LOG):
+            position = await self._start_for(source, offset)
+            while position < source.segment.size_bytes:
+                for header, batch in iterate_batches(await self._batches_at(source, position)):
+                    position += verify(batch).size_bytes
+                    if header.base_offset >= part.end_offset:
+                        return None
+                    if header.max_timestamp_ms >= timestamp_ms and header.record_count and header.last_offset >= part.start_offset:
+                        found = await timestamps.first_in_batch(partition.log, header, batch, timestamp_ms, start_offset=part.start_offset)
+                        if found is not None:
+                            return found
+                await asyncio.sleep(0)
+        return None
+
+    async def _newest(self, partition: Partition) -> TimestampOffset | None:
+        """Return the first record with the largest timestamp. That of the first segment may belong to a record before the log's start."""
+        local = await timestamps.offset_of_max_timestamp(partition.log)
+        offset, times_ms = 0, list[int]()
+        while (part := await self._next_part(partition, offset)) is not None:
+            offset = part.end_offset
+            times_ms.append(part.segment.max_timestamp_ms)
+            if len(times_ms) % PARTS_PER_SLICE == 0:
+                await asyncio.sleep(0)
+        for time_ms in dict.fromkeys((max(times_ms, default=-1), max(times_ms[1:], default=-1))):
+            if time_ms >= (0 if local is None else local.timestamp_ms) and (found := await self._search(partition, time_ms)) is not None:
+                return found
+        return local
+
+
+def _whole_batches(content: Buffer, *, end_offset: Offset, segment_end: Offset, is_checked: bool) -> Generator[None, None, _Batches]:
+    """Return how much of `content` is whole batches below `end_offset`. Unless it `is_checked`, check their CRCs. Works in slices."""
+    position, next_offset, has_transactions, count = 0, -1, False, 0
+    while position + HEADER_BYTES <= len(content) and position + size_at(content, position) <= len(content):
+        header = parse_header(content, position) if is_checked else verify(content, position)
+        if header.base_offset < next_offset or header.end_offset > segment_end:
+            raise CorruptMessage(f"a batch has the offset {header.base_offset}")
+        if header.end_offset > end_offset:
+            break
+        position, next_offset, count = position + header.size_bytes, header.end_offset, count + 1
+        has_transactions = has_transactions or header.is_transactional
+        if count % BATCHES_PER_SLICE == 0:
+            yield
+    return _Batches(position, next_offset, has_transactions)

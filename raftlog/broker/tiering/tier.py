@@ -1,0 +1,97 @@
+"""How far one replica is in the archive, and which of its local segments may go."""
+
+from __future__ import annotations
+
+import asyncio
+
+from raftlog.broker.replication.partition import Partition
+from raftlog.core.replication.leader import LeaderState
+from raftlog.core.tiering.catalog import Catalog
+from raftlog.core.tiering.retention import PARTS_PER_SLICE
+from raftlog.core.tiering.segments import RemoteName, RemotePartition, RemoteSegment
+from raftlog.core.tiering.waiting import Waiting
+from raftlog.ids import NO_TIMESTAMP, Offset
+from raftlog.storage.extracts import Extract
+from raftlog.storage.log import Log
+
+
+def remote_name(partition: Partition) -> RemoteName:
+    return RemoteName(partition.name.topic, partition.topic_id, partition.name.partition)
+
+
+class Tier:
+    """One tiered replica. It has the archive's end as of the last `update`."""
+
+    def __init__(self, partition: Partition, *, now_ms: int) -> None:
+        self.partition = partition
+        self.name = remote_name(partition)
+        self.copied_end: Offset = 0  # The archive has all local records below it.
+        self.last_segment: RemoteSegment | None = None  # It ends there.
+        self.committed = Waiting(now_ms)
+        self.stable = Waiting(None)  # A restarted broker can't know how long records have waited, so it uploads them at once.
+        self.retries: dict[str, tuple[int, int]] = {}  # For each kind of work: its failures in a row, and the monotonic time of the next attempt.
+        self.pending: Extract | None = None  # An upload that has started, and is tried again after a failure.
+        self.pending_for: LeaderState | None = None
+        self._basis: tuple[object, ...] = ()
+
+    def _state(self, remote: RemotePartition) -> tuple[object, ...]:
+        """Return what `copied_end` depends on, besides new segments. A deletion below the local start changes nothing."""
+        partition, log = self.partition, self.partition.log
+        removal_count = remote.removal_count if max(remote.deleted_ends.values(), default=0) > log.log_start_offset else None
+        return log, partition.rewind_count, remote if remote.finished else None, removal_count
+
+    async def update(self, catalog: Catalog) -> None:
+        """Find the end of the segments that follow each other from the local start on, and that this log has as a whole."""
+        while True:
+            remote, log = catalog.of(self.name), self.partition.log
+            if self._basis != self._state(remote) or self.copied_end < log.log_start_offset:
+                self._basis, self.copied_end, self.last_segment = self._state(remote), log.log_start_offset, None
+            for _ in range(PARTS_PER_SLICE):
+                part = remote.part_at(self.copied_end, log.epochs, end_offset=self.partition.high_watermark, is_whole=True)
+                if part is None:
+                    return
+                self.copied_end, self.last_segment = part.end_offset, part.segment
+            await asyncio.sleep(0)
+
+    def is_pending(self, leading: LeaderState | None) -> bool:
+        """Return True if the upload that has failed is still the next one."""
+        segment = None if self.pending is None or self.pending_for is not leading else self.pending.segment
+        return segment is not None and segment.start_offset <= self.copied_end < segment.end_offset
+
+    def note_time(self, *, now_ms: int) -> None:
+        """Note how far the log is at this wall time. Followers do so, too, because they may become the leader."""
+        self.committed.note(self.partition.high_watermark, now_ms=now_ms)
+        self.stable.note(self.partition.last_stable_offset, now_ms=now_ms)
+
+    def unarchived_ms(self, now_ms: int) -> int:
+        """Return for how long committed records have been waiting for the archive, at most. A restarted broker counts from its start."""
+        since_ms = self.committed.since_ms(self.copied_end)
+        return 0 if since_ms is None or self.copied_end >= self.partition.high_watermark else max(0, now_ms - since_ms)
+
+    def unarchived_bytes(self) -> int:
+        """Return the size of the local segments that are not in the archive as a whole."""
+        log = self.partition.log
+        return 0 if self.copied_end >= log.log_end_offset else sum(segment.size_bytes for segment in log.segments.from_offset(self.copied_end))
+
+    # --- The local retention ---
+
+    def may_trim(self, catalog: Catalog, *, now_ms: int) -> bool:
+        """Return True if the first local segment is complete in the archive, and may be too old or too much. `now_ms` is wall time."""
+        log = self.partition.log
+        if len(log.segments) < 2 or log.is_copied or not log.config.remote_storage_enable or self._basis != self._state(catalog.of(self.name)):
+            return False
+        return log.segments.bases[1] <= min(self.copied_end, log.flusher.recovery_point) and is_beyond_local(log, now_ms=now_ms)
+
+    def roll_if_expired(self, *, now_ms: int) -> None:
+        """Close the only segment if the local retention would delete it, so that it is uploaded. Raises KafkaStorageError."""
+        log = self.partition.log
+        if len(log.segments) == 1 and log.segments.active.size_bytes and is_beyond_local(log, now_ms=now_ms):
+            log.roll()
+
+
+def is_beyond_local(log: Log, *, now_ms: int) -> bool:
+    """Return True if the first segment is beyond the local retention. A wrong time index only lets it go earlier to the archive."""
+    first, size_bytes_max, ms_max = log.segments.holding(0), log.config.local_bytes_max, log.config.local_ms_max
+    if size_bytes_max >= 0 and log.segments.size_bytes - first.size_bytes >= size_bytes_max:
+        return True
+    return ms_max >= 0 and (first.size_bytes == 0 or NO_TIMESTAMP < first.newest_ms() < now_ms - ms_max)

@@ -1,0 +1,182 @@
+"""Puts the parts of tiered storage together, and looks at each replica regularly: to upload, to delete locally, and to delete remotely.
+
+Nothing is decided before the catalog is up to date. Each kind of work runs in a task of its own for each partition, so that a store
+that hangs holds up nothing else.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Collection
+from typing import Final
+
+from raftlog.background import BackgroundTasks, lasting
+from raftlog.broker.cluster.auto_topics import AutoTopics
+from raftlog.broker.cluster.broker_channels import BrokerChannels
+from raftlog.broker.cluster.metadata import MetadataFollower
+from raftlog.broker.replication.partition import Partition
+from raftlog.broker.replication.replicas import ReplicaManager
+from raftlog.broker.tiering.archive import Archive
+from raftlog.broker.tiering.claim import Claim
+from raftlog.broker.tiering.metadata_topic import MetadataTopic
+from raftlog.broker.tiering.remote_files import RemoteFiles
+from raftlog.broker.tiering.remote_logs import ArchivedLogs
+from raftlog.broker.tiering.removals import Removals
+from raftlog.broker.tiering.tier import Tier, remote_name
+from raftlog.broker.tiering.uploads import Uploads
+from raftlog.config.node import Settings
+from raftlog.core.replication.follower import backoff_ms
+from raftlog.core.tiering.catalog import Catalog
+from raftlog.environment import Environment
+from raftlog.errors import CorruptMessage, KafkaStorageError, StorageError, StoreError
+from raftlog.ids import REMOTE_METADATA_TOPIC
+from raftlog.storage.manager import LogManager
+from raftlog.storage.stores.opening import open_store
+
+PARTITIONS_PER_SLICE: Final = 50
+RETRY_MS_MAX: Final = 30_000  # After failed work. At most a tenth of `archive.interval.ms` is used.
+QUIET_FAILURES: Final = 2  # So many rounds in a row may fail without a report: leaders of the topic change now and then.
+SYNCING: Final = f"reading {REMOTE_METADATA_TOPIC}"
+UPLOADING: Final = "uploading to the archive"
+TRIMMING: Final = "deleting local segments that are in the archive"
+REMOVING: Final = "deleting from the archive"
+
+
+class Tiering:
+    """Tiered storage on one broker."""
+
+    def __init__(
+        self,
+        environment: Environment,
+        settings: Settings,
+        *,
+        cluster_id: str,
+        logs: LogManager,
+        replicas: ReplicaManager,
+        metadata: MetadataFollower,
+        auto_topics: AutoTopics,
+    ) -> None:
+        """Raises ConfigError if the store can't be opened with these settings."""
+        store = open_store(settings) if environment.store is None else environment.store(settings.archive_url)
+        self.channels = BrokerChannels(environment, settings, metadata, client_id=f"raftlog-archive-{settings.node_id}")
+        topic = MetadataTopic(environment, self.channels, metadata, auto_topics, lambda: (logs.online or logs.directories)[0].path)
+        self.archive = Archive(environment, settings, store, Claim(store, cluster_id), topic)
+        self.files = RemoteFiles(self.archive)
+        self.uploads = Uploads(self.archive, self.files)
+        self.removals = Removals(self.archive, replicas)
+        self._replicas = replicas
+        self._tiers: dict[Partition, Tier] = {}
+        self._busy: set[tuple[str, Tier]] = set()
+        self._retention_ms = environment.clock.expiry_ms()  # When the retention was last applied.
+        self._background = BackgroundTasks()
+        replicas.use_archive(ArchivedLogs(self.archive, self.files, self._tier_of))
+
+    @property
+    def tiers(self) -> Collection[Tier]:
+        """The replicas of this broker that are tiered, or that still have remote segments."""
+        return self._tiers.values()
+
+    def start(self) -> None:
+        self._background.spawn(lasting(self._run, "tiered storage"))
+
+    async def close(self) -> None:
+        self._background.cancel()
+        await self._background.wait()
+        await self.files.cache.close()
+        await self.archive.topic.close()
+        await self.archive.store.close()
+
+    def _tier_of(self, partition: Partition) -> Tier:
+        if partition not in self._tiers:
+            self._tiers[partition] = Tier(partition, now_ms=self.archive.clock.wall_ms())
+        return self._tiers[partition]
+
+    async def _run(self) -> None:
+        archive, failure_count = self.archive, 0
+        while True:
+            try:
+                await self._look_at_all(await archive.topic.sync())
+                archive.succeeded(SYNCING)
+                failure_count = 0
+            except StoreError as error:
+                failure_count += 1
+                if failure_count > QUIET_FAILURES:
+                    archive.failed(SYNCING, error)
+            await archive.clock.sleep_ms(min(archive.settings.remote_log_manager_task_interval_ms, archive.settings.archive_interval_ms / 10))
+
+    async def _look_at_all(self, catalog: Catalog) -> None:
+        now_ms = self.archive.clock.expiry_ms()
+        applies_retention = now_ms - self._retention_ms >= self.archive.settings.log_retention_check_interval_ms
+        if applies_retention:
+            self._retention_ms = now_ms
+        seen = set()
+        for number, partition in enumerate(list(self._replicas.hosted()), 1):
+            if number % PARTITIONS_PER_SLICE == 0:
+                await asyncio.sleep(0)
+            remote = catalog.partitions.get(remote_name(partition))
+            if self._is_hosted(partition) and (partition.log.config.remote_storage_enable or (remote and (remote.finished or remote.unfinished))):
+                seen.add(partition)
+                try:
+                    await self._look_at(self._tier_of(partition), catalog, applies_retention=applies_retention)
+                except (StorageError, KafkaStorageError) as error:
+                    self._disk_failed(partition, error)
+        self._tiers = {partition: tier for partition, tier in self._tiers.items() if partition in seen}
+
+    async def _look_at(self, tier: Tier, catalog: Catalog, *, applies_retention: bool) -> None:
+        partition, clock = tier.partition, self.archive.clock
+        await tier.update(catalog)
+        tier.note_time(now_ms=clock.wall_ms())
+        if partition.leading is not None and partition.log.config.remote_storage_enable:
+            await self.removals.move_start(tier, catalog.of(tier.name), applies_retention=applies_retention)
+        if not self._is_hosted(partition):
+            return
+        if applies_retention and partition.log.config.remote_storage_enable and not partition.log.config.remote_log_copy_disable:
+            tier.roll_if_expired(now_ms=clock.trusted_wall_ms())
+        if self.uploads.due_end(tier) is not None:
+            self._begin(UPLOADING, tier, self.uploads.upload_all)
+        if tier.may_trim(catalog, now_ms=clock.trusted_wall_ms()):
+            self._begin(TRIMMING, tier, self._trim)
+        if self.removals.needless(tier, catalog.of(tier.name)):
+            self._begin(REMOVING, tier, self.removals.remove_needless)
+
+    async def _trim(self, tier: Tier) -> None:
+        """Delete local segments, but not while the archive is out of reach: it may be lost."""
+        archive = self.archive
+        await (archive.claim.require_archive() if archive.settings.archive_read_only else archive.claim.confirm())
+        while self._is_hosted(tier.partition) and tier.may_trim(archive.topic.catalog, now_ms=archive.clock.trusted_wall_ms()):
+            if not await tier.partition.log.drop_oldest():
+                return
+
+    def _is_hosted(self, partition: Partition) -> bool:
+        return self._replicas.partitions_of(partition.topic_id).get(partition.name.partition) is partition
+
+    def _disk_failed(self, partition: Partition, error: Exception) -> None:
+        if self._is_hosted(partition):  # Otherwise its files were deleted.
+            self._replicas.storage_failed(partition, error)
+
+    def _begin(self, kind: str, tier: Tier, work: Callable[[Tier], Awaitable[None]]) -> None:
+        """Begin a kind of work for a partition, unless it is under way, or has failed a moment ago."""
+        if (kind, tier) not in self._busy and tier.retries.get(kind, (0, 0))[1] <= self.archive.clock.monotonic_ms():
+            self._busy.add((kind, tier))
+            self._background.spawn(self._do(kind, tier, work), name=f"{kind} ({tier.name})")
+
+    async def _do(self, kind: str, tier: Tier, work: Callable[[Tier], Awaitable[None]]) -> None:
+        archive, log = self.archive, tier.partition.log
+        failure_count = tier.retries.get(kind, (0, 0))[0] + 1
+        try:
+            await work(tier)
+            failure_count = 0
+            archive.succeeded(kind)
+            archive.succeeded(f"{kind} ({tier.name})")
+        except StoreError as error:
+            if failure_count > QUIET_FAILURES:
+                archive.failed(kind, error)
+        except CorruptMessage as error:
+            archive.failed(f"{kind} ({tier.name})", CorruptMessage(f"the log on this broker is damaged, so let another replica lead: {error}"))
+        except (StorageError, KafkaStorageError) as error:
+            if tier.partition.log is log:
+                self._disk_failed(tier.partition, error)
+        finally:
+            self._busy.discard((kind, tier))
+            pause_ms = failure_count and backoff_ms(failure_count, wait_ms_max=min(RETRY_MS_MAX, archive.settings.archive_interval_ms // 10))
+            tier.retries[kind] = (failure_count, archive.clock.monotonic_ms() + pause_ms)

@@ -1,0 +1,148 @@
+"""A leader copies its log to the archive, range by range.
+
+A range begins where the archive ends, so that segments overlap only after a failover. It ends with the local segment, or, if records have
+waited for most of `archive.interval.ms`, at the last stable offset. So a quiet partition needs no roll.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from bisect import bisect_right
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Final
+
+from raftlog.broker.tiering.archive import Archive
+from raftlog.broker.tiering.remote_files import RemoteFiles, Source
+from raftlog.broker.tiering.tier import Tier
+from raftlog.config.topic import TopicConfig
+from raftlog.core.log.producers import ProducerStates
+from raftlog.core.tiering import records
+from raftlog.core.tiering.objects import key_of
+from raftlog.core.tiering.segments import SegmentState
+from raftlog.errors import CorruptMessage, ObjectDamaged, ObjectMissing, UnsupportedForMessageFormat
+from raftlog.ids import Offset
+from raftlog.storage.extracts import Extract, RangeChanged, content_of, extract
+from raftlog.storage.log import Log
+
+UPLOADS_MAX: Final = 6  # At the same time. Each may hold a few parts of a multipart upload.
+DUE_SHARE: Final = 0.7  # Of `archive.interval.ms`. The rest is for the next look at the partition, and for the upload.
+
+
+class Uploads:
+    """`before_upload` is awaited after the end of a range is chosen, and raises StoreError if the range must not be archived yet."""
+
+    def __init__(self, archive: Archive, files: RemoteFiles) -> None:
+        self.before_upload: Callable[[], Awaitable[None]] | None = None
+        self._archive = archive
+        self._files = files
+        self._turns = asyncio.Semaphore(UPLOADS_MAX)
+
+    def due_end(self, tier: Tier) -> Offset | None:
+        """Return the end of the range that should be uploaded now, or None."""
+        partition, log, settings = tier.partition, tier.partition.log, self._archive.settings
+        if partition.leading is None or not log.config.remote_storage_enable or log.config.remote_log_copy_disable or settings.archive_read_only:
+            return None
+        start_offset, stable_offset, now_ms = max(tier.copied_end, log.log_start_offset), partition.last_stable_offset, self._archive.clock.wall_ms()
+        if start_offset >= stable_offset:
+            return None
+        later = log.segments.from_offset(start_offset)
+        if _is_delayed(
+            log.config,
+            newest_ms=later[0].newest_ms() if later[0].size_bytes else 0,
+            later_bytes=lambda: sum(each.size_bytes for each in later[1:]),
+            now_ms=now_ms,
+        ):
+            return None
+        if len(later) > 1 and later[1].base_offset <= stable_offset:
+            return later[1].base_offset
+        since_ms = tier.stable.since_ms(start_offset)
+        is_due = since_ms is None or not 0 <= now_ms - since_ms < settings.archive_interval_ms * DUE_SHARE
+        return stable_offset if is_due else None
+
+    async def upload_all(self, tier: Tier) -> None:
+        """Upload ranges as long as one is due. Raises StoreError, KafkaStorageError, and CorruptMessage if the local log is damaged."""
+        with suppress(RangeChanged):
+            while True:
+                async with self._turns:  # Other partitions get their turn between two ranges.
+                    await tier.update(await self._archive.topic.sync())
+                    if self.due_end(tier) is None or not await self._upload(tier):
+                        return
+
+    async def _upload(self, tier: Tier) -> bool:
+        """Upload the next range. Return False if there is nothing to upload."""
+        archive, partition = self._archive, tier.partition
+        log, leading = partition.log, partition.leading
+
+        def is_valid() -> bool:
+            return partition.leading is leading and partition.log is log and not log.segments.is_abandoned and log.config.remote_storage_enable
+
+        await archive.claim.confirm()  # While the store is down, nothing is read from the disk or written to the topic.
+        tier.note_time(now_ms=archive.clock.wall_ms())
+        end_offset = self.due_end(tier)
+        found = tier.pending if tier.is_pending(leading) else None
+        if found is None and end_offset is not None and is_valid():
+            found = await self._extract(tier, log, end_offset, is_valid)
+        if found is None:
+            return False
+        if self.before_upload is not None:
+            await self.before_upload()
+        tier.pending, tier.pending_for = found, leading
+        segment, node_id = found.segment, archive.settings.node_id
+        if archive.topic.catalog.of(tier.name).state_of(segment.id) is None:
+            await archive.topic.append(tier.name, [records.added(tier.name, segment, broker_id=node_id, has_aborted=len(found.indexes.aborted) > 0)])
+        try:
+            await archive.put_segment(key_of(tier.name, segment), tier.name, found, content_of(log, found, is_valid=is_valid))
+        except RangeChanged:
+            tier.pending = None
+            raise
+        finished = records.updated(tier.name, segment, SegmentState.COPY_FINISHED, broker_id=node_id, now_ms=archive.clock.wall_ms())
+        catalog = await archive.topic.append(tier.name, [finished])
+        tier.pending = None
+        before = tier.copied_end
+        await tier.update(catalog)
+        return tier.copied_end > before
+
+    async def _extract(self, tier: Tier, log: Log, end_offset: Offset, is_valid: Callable[[], bool]) -> Extract | None:
+        """Describe the next range. It reaches into the next segments if compaction has left it without a batch."""
+        start_offset, archive = max(tier.copied_end, log.log_start_offset), self._archive
+        if log.flusher.synced_offset < end_offset:
+            await log.sync_later()  # Otherwise the archive could have records that a power loss takes from all replicas.
+        while True:
+            producers = await self._producers_at(tier, log, start_offset)
+            try:
+                found = await extract(
+                    log,
+                    producers,
+                    start_offset=start_offset,
+                    end_offset=end_offset,
+                    segment_id=archive.random.randbytes(16),
+                    now_ms=archive.clock.wall_ms(),
+                    is_valid=is_valid,
+                )
+            except UnsupportedForMessageFormat as error:
+                raise CorruptMessage(str(error)) from None
+            bases, stable_offset = log.segments.bases, tier.partition.last_stable_offset
+            if found is not None or end_offset >= stable_offset:
+                return found
+            end_offset = min(stable_offset, *bases[bisect_right(bases, end_offset) :][:1], log.log_end_offset)
+
+    async def _producers_at(self, tier: Tier, log: Log, offset: Offset) -> ProducerStates:
+        """In the middle of a local segment, the last upload's snapshot saves reading that segment from its start."""
+        if tier.last_segment is not None and tier.last_segment.end_offset == offset != log.segments.holding(offset).base_offset:
+            source = Source.of(tier.name, tier.last_segment)
+            with suppress(ObjectDamaged, ObjectMissing):
+                return await self._files.producers(source, await self._files.indexes(source))
+        producers = await log.producers_at(offset)
+        if producers is None:
+            raise RangeChanged(f"{log.topic_partition} has changed")
+        return producers
+
+
+def _is_delayed(config: TopicConfig, *, newest_ms: int, later_bytes: Callable[[], int], now_ms: int) -> bool:
+    """Return True if `remote.copy.lag.ms` and `.bytes` both keep a segment back. One without a limit does not count. Source: KIP-1241."""
+    lag_ms = config.local_ms_max if config.remote_copy_lag_ms < 0 else config.remote_copy_lag_ms
+    lag_bytes = config.local_bytes_max if config.remote_copy_lag_bytes < 0 else config.remote_copy_lag_bytes
+    if lag_ms == 0 or lag_bytes == 0 or (lag_ms < 0 and lag_bytes < 0):
+        return False
+    return not 0 < lag_ms <= now_ms - newest_ms and not 0 < lag_bytes <= later_bytes()

@@ -1,0 +1,65 @@
+"""The settings of the archive: tiered storage (KIP-405) and the backup. Those that begin with `archive.` are raftlog's own."""
+
+# ruff: noqa: RUF009 - `setting` makes a field of a dataclass.
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Final
+
+from raftlog.config.streams import StreamsSettings
+from raftlog.config.types import Long, Short, UpdateMode, setting
+
+LIKE_RETENTION: Final = -2  # As a local retention: the same as the topic's whole retention.
+_NO_LIMIT: Final = 2**63 - 1
+_CLUSTER_WIDE: Final = UpdateMode.CLUSTER_WIDE
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ArchiveSettings(StreamsSettings):
+    """The part of `Settings` about the archive. It extends that about streams groups, since slots allow one base only."""
+
+    archive_url: str = setting("", "Where the cluster keeps its archive: a directory, or s3://BUCKET/PREFIX. Default: it has none.")
+    archive_interval_ms: Long = setting(300000, "Records are in the archive within this time.", _CLUSTER_WIDE, minimum=100)
+    archive_read_only: bool = setting(False, "Read the archive, but never write to it or delete from it.")
+    archive_cache_bytes: Long = setting(64 * 2**20, "The memory for what was read from the archive.", minimum=16 * 2**20)
+    archive_exclude_topics: tuple[str, ...] = setting(
+        (), "Topics whose records are not archived unless they are tiered: names or patterns like tmp-*, comma-separated.", _CLUSTER_WIDE
+    )
+    archive_deleted_topics_retention_ms: Long = setting(
+        604800000, "A deleted topic stays in the archive for this time. -1: for ever.", _CLUSTER_WIDE, minimum=-1
+    )
+
+    log_local_retention_ms: Long = setting(
+        LIKE_RETENTION,
+        "A tiered segment leaves the broker's disk when its newest record has this age. -1: never. -2: as retention.ms.",
+        _CLUSTER_WIDE,
+        minimum=LIKE_RETENTION,
+    )
+    log_local_retention_bytes: Long = setting(
+        LIKE_RETENTION,
+        "Tiered segments leave the broker's disk while a partition has more than this there. -1: never. -2: as retention.bytes.",
+        _CLUSTER_WIDE,
+        minimum=LIKE_RETENTION,
+    )
+    log_remote_copy_lag_ms: Long = setting(
+        0, "Segments are uploaded only when their newest record has this age. 0: at once. -1: the local retention.", _CLUSTER_WIDE, minimum=-1
+    )
+    log_remote_copy_lag_bytes: Long = setting(
+        -1, "Segments are uploaded earlier if so many bytes follow them. 0: at once. -1: the local retention.", _CLUSTER_WIDE, minimum=-1
+    )
+    remote_fetch_max_wait_ms: int = setting(500, "A fetch waits for the archive for this time at most.", _CLUSTER_WIDE, minimum=1)
+    remote_list_offsets_request_timeout_ms: Long = setting(
+        30000, "A search by time waits for the archive for this time at most.", _CLUSTER_WIDE, minimum=1
+    )
+    remote_log_manager_task_interval_ms: Long = setting(
+        2000, "The time between two looks for segments to upload or to delete. At most a tenth of archive.interval.ms is used.", minimum=1
+    )
+    remote_log_manager_copy_max_bytes_per_second: Long = setting(_NO_LIMIT, "The limit of a broker's uploads.", _CLUSTER_WIDE, minimum=1)
+    remote_log_manager_fetch_max_bytes_per_second: Long = setting(
+        _NO_LIMIT, "The limit of a broker's reads from the archive.", _CLUSTER_WIDE, minimum=1
+    )
+    rlmm_config_remote_log_metadata_topic_num_partitions: int = setting(1, "The partitions of __remote_log_metadata.", minimum=1)
+    rlmm_config_remote_log_metadata_topic_replication_factor: Short = setting(
+        3, "The replicas of __remote_log_metadata, if there are so many machines.", minimum=1
+    )

@@ -1,0 +1,9 @@
+"""Tiered storage without I/O (KIP-405). `broker/tiering` drives it.
+
+segments.py     the remote segments of one partition, and which of them hold the records of a log. Start here
+records.py      Kafka's records in `__remote_log_metadata`
+catalog.py      all remote segments of a cluster, as those records describe them; its snapshot
+objects.py      the three objects of a segment, in the layout of Aiven's plugin
+waiting.py      how long records have been waiting for the archive
+retention.py    how far retention moves the start of a tiered log
+"""

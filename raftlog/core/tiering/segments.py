@@ -1,0 +1,150 @@
+"""The remote segments of one partition, and which of them hold the records of a log.
+
+Segments may overlap, and after an unclean election some have records that the log never had. So a record is looked up by its offset
+and its leader epoch: two records with the same offset and epoch are the same.
+"""
+
+from __future__ import annotations
+
+import enum
+from bisect import bisect_left, bisect_right, insort
+from collections.abc import Iterator
+from operator import attrgetter
+from typing import Final, NamedTuple
+
+from msgspec import Struct
+
+from raftlog.core.log.epochs import EpochCache
+from raftlog.ids import NO_LEADER_EPOCH, LeaderEpoch, Offset, TopicId, TopicName
+
+_START: Final = attrgetter("start_offset")
+
+
+class SegmentState(enum.IntEnum):
+    """The steps in the life of a remote segment, with Kafka's numbers."""
+
+    COPY_STARTED = 0
+    COPY_FINISHED = 1
+    DELETE_STARTED = 2
+    DELETE_FINISHED = 3
+
+
+class RemoteName(NamedTuple):
+    """A partition as the archive names it. The id tells topics of the same name apart."""
+
+    topic: TopicName
+    topic_id: TopicId
+    partition: int
+
+    def __str__(self) -> str:
+        return f"{self.topic}-{self.partition}"
+
+
+class RemoteSegment(Struct, frozen=True, array_like=True, gc=False):
+    """A range of a log in the archive. Unlike in Kafka's records, `end_offset` is exclusive."""
+
+    id: bytes  # The 16 bytes of a UUID.
+    start_offset: Offset
+    end_offset: Offset
+    size_bytes: int
+    max_timestamp_ms: int
+    started_ms: int  # The wall time at which its upload began.
+    epochs: tuple[tuple[LeaderEpoch, Offset], ...]  # Each leader epoch with its first offset in this segment.
+
+    def epoch_at(self, offset: Offset) -> LeaderEpoch:
+        return next((epoch for epoch, start_offset in reversed(self.epochs) if start_offset <= offset), NO_LEADER_EPOCH)
+
+    def agreed_end(self, epochs: EpochCache, offset: Offset) -> Offset:
+        """Return how far the segment has the same records as a log, from `offset` on. It agrees where the log's epoch is unknown."""
+        own_borders = (start_offset for _, start_offset in self.epochs if start_offset > offset)
+        for border in sorted({offset, *own_borders, *epochs.starts_between(offset, self.end_offset)}):
+            if epochs.epoch_at(border) not in (NO_LEADER_EPOCH, self.epoch_at(border)):
+                return border
+        return self.end_offset
+
+
+class Part(NamedTuple):
+    """The offsets of a log that a remote segment holds."""
+
+    segment: RemoteSegment
+    start_offset: Offset
+    end_offset: Offset
+
+
+class RemotePartition:
+    """The remote segments of one partition. Only `add` and `update` change them."""
+
+    __slots__ = ("_finished_by_id", "_offsets_max", "deleted_ends", "finished", "name", "removal_count", "unfinished")
+
+    def __init__(self, name: RemoteName) -> None:
+        self.name = name
+        self.finished: list[RemoteSegment] = []  # Ordered by their start offsets. Only these may be read.
+        self.unfinished: dict[bytes, tuple[RemoteSegment, SegmentState]] = {}  # Their copy or their deletion has started.
+        self.deleted_ends: dict[LeaderEpoch, Offset] = {}  # Where the finished segments ended that were deleted, by their last epoch.
+        self.removal_count = 0  # Grows when a segment leaves `finished`.
+        self._finished_by_id: dict[bytes, RemoteSegment] = {}
+        self._offsets_max = 0  # No segment has had more offsets.
+
+    def add(self, segment: RemoteSegment, state: SegmentState = SegmentState.COPY_STARTED) -> None:
+        """Add a segment, unless it is known."""
+        if self.state_of(segment.id) is not None:
+            return
+        if state is not SegmentState.COPY_FINISHED:
+            self.unfinished[segment.id] = (segment, state)
+            return
+        self._finished_by_id[segment.id] = segment
+        self._offsets_max = max(self._offsets_max, segment.end_offset - segment.start_offset)
+        insort(self.finished, segment, key=_START)
+
+    def state_of(self, segment_id: bytes) -> SegmentState | None:
+        if segment_id in self._finished_by_id:
+            return SegmentState.COPY_FINISHED
+        return self.unfinished[segment_id][1] if segment_id in self.unfinished else None
+
+    def update(self, segment_id: bytes, state: SegmentState) -> None:
+        """Move a segment to its next state. As in Kafka, a step back and a deletion that never started are ignored."""
+        before = self.state_of(segment_id)
+        if before is None or state <= before or (state is SegmentState.DELETE_FINISHED and before is not SegmentState.DELETE_STARTED):
+            return
+        segment = self._withdraw(segment_id) if before is SegmentState.COPY_FINISHED else self.unfinished.pop(segment_id)[0]
+        if state is not SegmentState.DELETE_FINISHED:
+            self.add(segment, state)
+
+    def _withdraw(self, segment_id: bytes) -> RemoteSegment:
+        segment = self._finished_by_id.pop(segment_id)
+        del self.finished[self.finished.index(segment, bisect_left(self.finished, segment.start_offset, key=_START))]
+        epoch = segment.epoch_at(segment.end_offset)
+        self.deleted_ends[epoch] = max(self.deleted_ends.get(epoch, 0), segment.end_offset)
+        self.removal_count += 1
+        return segment
+
+    def reaching(self, offset: Offset) -> Iterator[RemoteSegment]:
+        """Yield the finished segments that hold `offset` or end there, whatever their epochs. The one that begins last comes first."""
+        for place in range(bisect_right(self.finished, offset, key=_START) - 1, -1, -1):
+            segment = self.finished[place]
+            if segment.start_offset + self._offsets_max < offset:
+                return
+            if segment.end_offset >= offset:
+                yield segment
+
+    def part_at(self, offset: Offset, epochs: EpochCache, *, end_offset: Offset, is_whole: bool = False) -> Part | None:
+        """Return a segment that has the record of a log at `offset`, or None. The log is known up to `end_offset`.
+
+        With `is_whole`, all of the segment's later records must be in that log, too. Only such a segment lets a follower begin after it.
+        """
+        for segment in self.reaching(offset):
+            agreed_end = min(segment.agreed_end(epochs, offset), end_offset) if segment.end_offset > offset else offset
+            if agreed_end > offset and (agreed_end == segment.end_offset or not is_whole):
+                return Part(segment, offset, agreed_end)
+        return None
+
+    def parts_from(self, offset: Offset, epochs: EpochCache, *, end_offset: Offset, is_whole: bool = False) -> Iterator[Part]:
+        """Yield adjacent parts from `offset` on, up to the first offset that no segment has. The segments may change between two parts."""
+        while (part := self.part_at(offset, epochs, end_offset=end_offset, is_whole=is_whole)) is not None:
+            yield part
+            offset = part.end_offset
+
+    def next_start(self, offset: Offset) -> Offset | None:
+        """Return where the first finished segment after `offset` begins, or None."""
+        place = bisect_right(self.finished, offset, key=_START)
+        return self.finished[place].start_offset if place < len(self.finished) else None

@@ -1,0 +1,35 @@
+"""Tells how long records have been waiting for the archive. Their timestamps can't, because producers choose them."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from raftlog.ids import Offset
+
+MARKS_MAX: Final = 32  # Beyond that, every second one is dropped, and the answers are less exact.
+
+
+class Waiting:
+    """Where a log ended at some moments."""
+
+    __slots__ = ("_marks", "_since_ms")
+
+    def __init__(self, since_ms: int | None) -> None:
+        """`since_ms` is the answer for records from before the first mark."""
+        self._since_ms = since_ms
+        self._marks: list[tuple[Offset, int]] = []
+
+    def note(self, end_offset: Offset, *, now_ms: int) -> None:
+        marks = self._marks
+        while marks and marks[-1][0] >= end_offset:
+            marks.pop()
+        if len(marks) == MARKS_MAX:
+            del marks[1::2]
+        marks.append((end_offset, now_ms))
+
+    def since_ms(self, archived_end: Offset) -> int | None:
+        """Return the last known time at which the log had no record from `archived_end` on. `archived_end` should not move back."""
+        marks = self._marks
+        while len(marks) > 1 and marks[1][0] <= archived_end:
+            del marks[0]
+        return marks[0][1] if marks and marks[0][0] <= archived_end else self._since_ms

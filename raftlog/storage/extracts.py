@@ -1,0 +1,172 @@
+"""Prepares a range of a log for the archive.
+
+The range is read twice. The first pass checks each batch and builds the indexes anew, so that nothing damaged on this disk becomes the
+only copy. The second pass sends the bytes, and compares their checksums with those of the first.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Generator
+from typing import Final, NamedTuple
+
+from raftlog.core.log.checkpoint_text import format_checkpoint
+from raftlog.core.log.producers import ProducerStates
+from raftlog.core.tiering.objects import ABORTED_ENTRY, BLOCK_BYTES, OFFSET_ENTRY, TIME_ENTRY, Indexes
+from raftlog.core.tiering.segments import RemoteSegment
+from raftlog.environment import Buffer
+from raftlog.errors import CorruptMessage, OffsetOutOfRange, RaftlogError
+from raftlog.ids import NO_LEADER_EPOCH, NO_TIMESTAMP, Offset
+from raftlog.protocol.batches import iterate_headers, verify
+from raftlog.protocol.checksum import crc32c
+from raftlog.slices import in_slices
+from raftlog.storage.indexes import RELATIVE_OFFSET_MAX
+from raftlog.storage.loading import end_marker
+from raftlog.storage.log import Log
+
+READ_BYTES: Final = 256 * 1024  # In one turn of the event loop.
+BATCHES_PER_SLICE: Final = 100  # Less than half a millisecond.
+INDEX_INTERVAL_BYTES: Final = 64 * 1024  # Readers load whole blocks, so more entries would save nothing.
+
+
+class RangeChanged(RaftlogError):
+    """The log no longer has the range as it was. Begin again."""
+
+
+class Extract(NamedTuple):
+    """A range of a log, with all that its objects need besides the batches."""
+
+    segment: RemoteSegment
+    indexes: Indexes
+    blocks: tuple[int, ...]  # The checksum of each block of the batches.
+
+
+async def extract(
+    log: Log, producers: ProducerStates, *, start_offset: Offset, end_offset: Offset, segment_id: bytes, now_ms: int, is_valid: Callable[[], bool]
+) -> Extract | None:
+    """Describe the batches of a range of committed records. Return None if it has none.
+
+    `producers` are as of `start_offset`, and are changed. `is_valid` must return False once the range may have been truncated. The segment
+    begins earlier if its first batch does, and ends earlier if its last batch would reach beyond the range.
+    Raises RangeChanged, KafkaStorageError, and CorruptMessage if the disk has a damaged batch.
+    """
+    scan = _Scan(producers, start_offset)
+    async for block in _blocks(_chunks(log, start_offset, end_offset, is_valid, scan.feed)):
+        scan.blocks.append(crc32c(block))
+    if not scan.size_bytes:
+        return None
+    await in_slices(producers.forget(lambda producer_id, _: log.producers.get(producer_id) is None))
+    snapshot = await in_slices(producers.to_snapshot())
+    assert snapshot is not None
+    if not is_valid() or log.earliest_offset > start_offset:
+        raise RangeChanged(f"{log.topic_partition} has changed")
+    history = [entry for entry in log.epochs.entries() if entry[1] < scan.end_offset]
+    first_epoch = log.epochs.epoch_at(start_offset)
+    first = (scan.first_epoch if first_epoch == NO_LEADER_EPOCH else first_epoch, scan.start_offset)
+    epochs = (first, *(entry for entry in history if entry[1] > start_offset))
+    scan.note_time()
+    segment = RemoteSegment(segment_id, scan.start_offset, scan.end_offset, scan.size_bytes, scan.max_timestamp_ms, now_ms, epochs)
+    indexes = Indexes(scan.offsets, scan.times, snapshot, format_checkpoint(history or epochs).encode(), scan.aborted)
+    return Extract(segment, indexes, tuple(scan.blocks))
+
+
+async def content_of(log: Log, found: Extract, *, is_valid: Callable[[], bool]) -> AsyncIterator[Buffer]:
+    """Yield the batches of an extract, block by block. Raises RangeChanged, KafkaStorageError."""
+    expected = iter(found.blocks)
+    async for block in _blocks(_chunks(log, max(found.segment.start_offset, log.log_start_offset), found.segment.end_offset, is_valid, _end_of)):
+        if crc32c(block) != next(expected, None):
+            raise RangeChanged(f"{log.topic_partition} has changed")
+        yield block
+    if next(expected, None) is not None:
+        raise RangeChanged(f"{log.topic_partition} has changed")
+
+
+async def _chunks(
+    log: Log, offset: Offset, end_offset: Offset, is_valid: Callable[[], bool], feed: Callable[[Buffer], Generator[None, None, Offset]]
+) -> AsyncIterator[Buffer]:
+    """Yield whole batches. `feed` looks at each chunk, and returns the offset after it."""
+    while offset < end_offset:
+        try:
+            chunk = await log.read_cold(offset, size_bytes_max=READ_BYTES, end_offset=end_offset, minimum_one_batch=True) if is_valid() else None
+        except OffsetOutOfRange:
+            chunk = None
+        if chunk is None or not is_valid():
+            raise RangeChanged(f"{log.topic_partition} has changed")
+        if not len(chunk):
+            return
+        offset = await in_slices(feed(chunk))
+        yield chunk
+        await asyncio.sleep(0)
+
+
+async def _blocks(chunks: AsyncIterator[Buffer]) -> AsyncIterator[bytes]:
+    parts: list[Buffer] = []
+    room_bytes = BLOCK_BYTES
+    async for chunk in chunks:
+        view = memoryview(chunk)
+        while len(view) >= room_bytes:
+            yield b"".join((*parts, view[:room_bytes]))
+            parts, view, room_bytes = [], view[room_bytes:], BLOCK_BYTES
+        parts.append(view)
+        room_bytes -= len(view)
+    if room_bytes < BLOCK_BYTES:
+        yield b"".join(parts)
+
+
+def _end_of(chunk: Buffer) -> Generator[None, None, Offset]:
+    end_offset = -1
+    for number, (_, header) in enumerate(iterate_headers(chunk), 1):
+        end_offset = header.end_offset
+        if number % (4 * BATCHES_PER_SLICE) == 0:
+            yield
+    if end_offset < 0:
+        raise RangeChanged("a batch is damaged")
+    return end_offset
+
+
+class _Scan:
+    """The first pass."""
+
+    def __init__(self, producers: ProducerStates, start_offset: Offset) -> None:
+        self.start_offset = self.end_offset = start_offset
+        self.first_epoch = NO_LEADER_EPOCH
+        self.size_bytes = 0
+        self.max_timestamp_ms = self._noted_ms = NO_TIMESTAMP
+        self.offsets, self.times, self.aborted = bytearray(), bytearray(), bytearray()
+        self.blocks: list[int] = []
+        self._producers = producers
+        self._max_timestamp_offset = start_offset
+        self._indexed_bytes = 0
+
+    def feed(self, chunk: Buffer) -> Generator[None, None, Offset]:
+        view, position, count = memoryview(chunk), 0, 0
+        while position < len(view):
+            header = verify(view, position)
+            if not self.size_bytes:
+                self.start_offset, self.first_epoch = min(self.start_offset, header.base_offset), header.leader_epoch
+            elif header.base_offset < self.end_offset:
+                raise CorruptMessage(f"offset {header.base_offset} follows offset {self.end_offset - 1}")
+            size_bytes, last_offset = header.size_bytes, header.last_offset
+            if header.max_timestamp_ms > self.max_timestamp_ms:
+                self.max_timestamp_ms, self._max_timestamp_offset = header.max_timestamp_ms, last_offset
+            if self.size_bytes - self._indexed_bytes >= INDEX_INTERVAL_BYTES and last_offset - self.start_offset <= RELATIVE_OFFSET_MAX:
+                self.offsets += OFFSET_ENTRY.pack(last_offset - self.start_offset, self.size_bytes)
+                self._indexed_bytes = self.size_bytes
+                self.note_time()
+            if header.producer_id >= 0:
+                marker = end_marker(header, view[position : position + size_bytes])
+                if (aborted := self._producers.update(header, base_offset=header.base_offset, now_ms=0, marker=marker)) is not None:
+                    self.aborted += ABORTED_ENTRY.pack(0, *aborted)
+            self.size_bytes += size_bytes
+            self.end_offset = last_offset + 1
+            position, count = position + size_bytes, count + 1
+            if count % BATCHES_PER_SLICE == 0:
+                yield
+        return self.end_offset
+
+    def note_time(self) -> None:
+        """Add the largest timestamp so far to the time index."""
+        relative_offset = self._max_timestamp_offset - self.start_offset
+        if self.max_timestamp_ms > self._noted_ms and relative_offset <= RELATIVE_OFFSET_MAX:
+            self.times += TIME_ENTRY.pack(self.max_timestamp_ms, relative_offset)
+            self._noted_ms = self.max_timestamp_ms

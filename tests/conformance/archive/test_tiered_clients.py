@@ -1,0 +1,93 @@
+"""Real clients notice nothing of tiered storage."""
+
+from __future__ import annotations
+
+import time
+from pathlib import Path
+
+import pytest
+from confluent_kafka import Consumer, Producer, TopicPartition
+
+from raftlog import Admin
+from raftlog.testing import Cluster
+
+TIMEOUT_S = 60
+COUNT = 3000
+START_MS = int(time.time() + 3000) * 1000  # Later than the markers of the transactions.
+TIERED = {"remote.storage.enable": "true", "segment.bytes": 100_000, "local.retention.bytes": 1, "retention.ms": -1}
+
+
+@pytest.fixture
+def cluster(tmp_path: Path):
+    (tmp_path / "archive").mkdir()
+    settings = {"archive.url": str(tmp_path / "archive"), "archive.interval.ms": 1000, "log.retention.check.interval.ms": 200}
+    with Cluster(settings=settings, directory=str(tmp_path / "nodes")) as running:
+        running.create_topic("orders", config=TIERED)
+        yield running
+
+
+def log_of(cluster: Cluster, node_id: int):
+    return cluster.node(node_id).logs.get(("orders", 0))
+
+
+def fill(cluster: Cluster) -> list[bytes]:
+    """Write transactions that span segments, abort every third one, and return the committed values once all have left the disks."""
+    producer = Producer({"bootstrap.servers": cluster.bootstrap_servers, "transactional.id": "shop", "batch.size": 20_000})
+    producer.init_transactions(TIMEOUT_S)
+    committed = []
+    for first in range(0, COUNT, 300):
+        values = [b"%04d" % number * 250 for number in range(first, first + 300)]
+        producer.begin_transaction()
+        for number, value in enumerate(values, first):
+            producer.produce("orders", value, timestamp=START_MS + number)
+        producer.flush(TIMEOUT_S)
+        if first % 900 == 0:
+            producer.abort_transaction(TIMEOUT_S)
+        else:
+            producer.commit_transaction(TIMEOUT_S)
+            committed += values
+    cluster.wait_until(lambda: all(log_of(cluster, node_id).log_start_offset > COUNT * 0.9 for node_id in cluster.running))
+    return committed
+
+
+def consumer_of(cluster: Cluster) -> Consumer:
+    consumer = Consumer({"bootstrap.servers": cluster.bootstrap_servers, "group.id": "billing", "max.partition.fetch.bytes": 50_000})
+    consumer.assign([TopicPartition("orders", 0, 0)])
+    return consumer
+
+
+def test_committed_records_and_times_are_found_in_the_archive(cluster: Cluster) -> None:
+    committed = fill(cluster)
+    consumer = consumer_of(cluster)
+    assert [message.value() for message in consumer.consume(len(committed), TIMEOUT_S)] == committed
+    assert consumer.get_watermark_offsets(TopicPartition("orders", 0), TIMEOUT_S)[0] == 0
+    assert consumer.offsets_for_times([TopicPartition("orders", 0, START_MS + 1000)], TIMEOUT_S)[0].offset == 1003  # After three markers.
+    consumer.close()
+
+
+def test_a_new_replica_copies_only_the_local_tail_and_can_lead(cluster: Cluster) -> None:
+    leader = cluster.leader_of("orders")
+    late, other = sorted(set(cluster.running) - {leader})
+    cluster.stop(late)
+    committed = fill(cluster)
+    cluster.restart(late)
+    cluster.wait_until(lambda: late in cluster.in_sync_replicas("orders"))
+    assert log_of(cluster, late).earliest_offset == 0
+    assert log_of(cluster, late).log_start_offset > COUNT * 0.9
+    for node_id in (other, leader, other):
+        if cluster.leader_of("orders") != late:
+            cluster.stop(node_id)
+            cluster.restart(node_id)
+    assert cluster.leader_of("orders") == late
+    consumer = consumer_of(cluster)
+    assert [message.value() for message in consumer.consume(len(committed), TIMEOUT_S)] == committed
+    consumer.close()
+
+
+def test_retention_deletes_from_the_archive(cluster: Cluster, tmp_path: Path) -> None:
+    fill(cluster)
+    with Admin(cluster.bootstrap_servers) as admin:
+        admin.alter_configs("topic", "orders", {"retention.bytes": "1000000"})
+    cluster.wait_until(lambda: all(log_of(cluster, node_id).earliest_offset > COUNT / 2 for node_id in cluster.running))
+    cluster.wait_until(lambda: len(list((tmp_path / "archive").glob("orders-*/0/*.log"))) < 15)
+    assert log_of(cluster, cluster.leader_of("orders")).earliest_offset <= COUNT - 950
