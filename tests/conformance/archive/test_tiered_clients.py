@@ -68,7 +68,7 @@ def test_committed_records_and_times_are_found_in_the_archive(cluster: Cluster) 
 def test_a_new_replica_copies_only_the_local_tail_and_can_lead(cluster: Cluster) -> None:
     leader = cluster.leader_of("orders")
     late, other = sorted(set(cluster.running) - {leader})
-    cluster.stop(late)
+    cluster.kill(late)
     committed = fill(cluster)
     cluster.restart(late)
     cluster.wait_until(lambda: late in cluster.in_sync_replicas("orders"))
@@ -87,7 +87,7 @@ def test_a_new_replica_copies_only_the_local_tail_and_can_lead(cluster: Cluster)
 def test_retention_deletes_from_the_archive(cluster: Cluster, tmp_path: Path) -> None:
     fill(cluster)
     with Admin(cluster.bootstrap_servers) as admin:
-        admin.alter_configs("topic", "orders", {"retention.bytes": "1000000"})
+        admin.alter_configs("topic", "orders", configs={"retention.bytes": "1000000"})
     cluster.wait_until(lambda: all(log_of(cluster, node_id).earliest_offset > COUNT / 2 for node_id in cluster.running))
     cluster.wait_until(lambda: len(list((tmp_path / "archive").glob("orders-*/0/*.log"))) < 15)
     assert log_of(cluster, cluster.leader_of("orders")).earliest_offset <= COUNT - 950
