@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import dataclasses
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple, cast
 
@@ -21,7 +22,7 @@ class MortalEnvironment:
     def __init__(self, environment: Environment) -> None:
         self._files = MortalFiles(environment.files)
         self._network = MortalNetwork(environment.network)
-        self.environment = Environment(clock=environment.clock, random=environment.random, files=cast(Files, self._files), network=self._network)
+        self.environment = dataclasses.replace(environment, files=cast(Files, self._files), network=self._network)
 
     def set_disk_fault(self, fault: DiskFault | None) -> None:
         """Break the node's disk, or repair it."""

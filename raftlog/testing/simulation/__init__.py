@@ -5,6 +5,7 @@ A cluster. The simulation of raftlog itself has more faults and checks, in `test
 virtual_time.py       the event loop: instead of waiting for a timer, its clock jumps to it
 simulated_network.py  connections in memory, with delays, losses and partitions
 memory_files.py       a disk in memory, which can lose what was not synced
+memory_store.py       an object store in memory, which can be slow, fail and lie
 cluster.py            real nodes on these
 schedule.py           the faults of a run, drawn from its seed
 nemesis.py            injects them

@@ -15,6 +15,7 @@ from raftlog.environment import Environment
 from raftlog.server.node import Node
 from raftlog.testing.host.mortal import MortalEnvironment
 from raftlog.testing.simulation.memory_files import MemoryFiles
+from raftlog.testing.simulation.memory_store import MemoryStore, StoreClient
 from raftlog.testing.simulation.simulated_network import SimulatedNetwork
 from raftlog.testing.simulation.virtual_time import OWNER, VirtualClock, VirtualTimeLoop
 
@@ -76,11 +77,13 @@ class SimulatedCluster:
         self.voters = self.node_ids[:voters]
         self.clocks = {node_id: VirtualClock(loop) for node_id in self.node_ids}
         self.disks = {node_id: MemoryFiles(wall_ms=self.clocks[node_id].wall_ms) for node_id in self.node_ids}
+        self.store = MemoryStore(seed)  # The archive, if the settings have any `archive.url`.
         self.nodes: dict[int, Node] = {}
         self.newest = MetadataImage()  # The newest committed image that any node has shown.
         self.events: list[tuple[float, str]] = []
         self._ports = ports or {node_id: (self.network.reserve_port(), self.network.reserve_port()) for node_id in self.node_ids}
         self._lives: dict[int, MortalEnvironment] = {}
+        self._store_clients: dict[int, StoreClient] = {}
         self._life_count = dict.fromkeys(self.node_ids, 0)
         self._starting: dict[int, asyncio.Task[None]] = {}
         self.loop.set_exception_handler(lambda _loop, _context: None)  # Tasks of a killed node run into errors.
@@ -121,12 +124,14 @@ class SimulatedCluster:
         return f"{node_id}.{self._life_count[node_id]}"
 
     async def _start(self, node_id: int) -> None:
+        store = self._store_clients[node_id] = self.store.client()
         life = MortalEnvironment(
             Environment(
                 clock=self.clocks[node_id],
                 random=random.Random(f"{self.seed} {self._owner(node_id)}"),
                 files=self.disks[node_id],
                 network=self.network.view(node_id),
+                store=lambda _url: store,
             )
         )
         self._lives[node_id] = life
@@ -176,6 +181,7 @@ class SimulatedCluster:
         self.network.drop_node(node_id, silently=silently)
         if life is not None:
             life.die()
+            self._store_clients[node_id].die()
         starting.cancel()
         self.loop.resume(self._owner(node_id))
         return node
