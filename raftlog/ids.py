@@ -36,6 +36,7 @@ INTERNAL_TOPICS: Final = frozenset({GROUP_METADATA_TOPIC, TRANSACTION_STATE_TOPI
 MACHINE_SETTING: Final = "broker.machine"
 # With a broker's id after it, this is a config that DescribeConfigs returns only if it is asked for: the machine in that registration.
 MACHINE_CONFIG_PREFIX: Final = "raftlog.machine.of."
+CLAIM_CONFIG_PREFIX: Final = "archive.claim.token."  # Configs of all brokers that prove that the cluster owns its archive.
 
 # Reserved directory ids (KIP-858).
 DIRECTORY_MIGRATING: Final = NO_UUID

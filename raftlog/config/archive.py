@@ -11,6 +11,7 @@ from raftlog.config.streams import StreamsSettings
 from raftlog.config.types import Long, Short, UpdateMode, setting
 
 LIKE_RETENTION: Final = -2  # As a local retention: the same as the topic's whole retention.
+CLAIM_SETTING: Final = "archive.claim"
 _NO_LIMIT: Final = 2**63 - 1
 _CLUSTER_WIDE: Final = UpdateMode.CLUSTER_WIDE
 

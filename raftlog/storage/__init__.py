@@ -9,6 +9,7 @@ segment_counts.py       notices segments that somebody has removed
 log.py                  one partition, from opening to close
 appending.py, reading.py, cutting.py    its other methods: append, read, remove records. log_state.py has what they share
 tiered.py, extracts.py  a log whose first records are only in the archive; a range of a log on its way there
+archived_cluster.py     reads an archive's owner, states and deleted topics; takes it over
 stores/                 the buckets and directories of the archive
 segments.py, segment.py, indexes.py     the segments of a log; one segment; its indexes
 segment_files.py, segment_checks.py     the base classes of a segment: its files and state; its checks of indexes and flush marks

@@ -4,6 +4,9 @@ segments.py     the remote segments of one partition, and which of them hold the
 records.py      Kafka's records in `__remote_log_metadata`
 catalog.py      all remote segments of a cluster, as those records describe them; its snapshot
 objects.py      the three objects of a segment, in the layout of Aiven's plugin
+envelope.py     the version and the checksum of raftlog's own objects
+owners.py       the chain that says which cluster owns an archive
+state.py        the cluster's metadata in the archive, and the notes of deleted topics
 waiting.py      how long records have been waiting for the archive
 retention.py    how far retention moves the start of a tiered log
 """

@@ -1,0 +1,75 @@
+"""Who owns an archive: a chain of numbered links below `raftlog/owners/`, and their tokens in the owner's metadata log.
+
+A link is made by a conditional create, so each number has one winner. Its maker first commits the link's random token to its metadata log.
+A cluster owns the archive if it has the token of the newest link. A copy of its directories lacks the tokens of later links.
+Link 0 is never deleted. A place without it is no archive, whatever was written there while a drive was not mounted.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final, NamedTuple
+
+from msgspec import Struct
+
+from raftlog.core.metadata.entities import EMPTY
+from raftlog.core.metadata.image import MetadataImage
+from raftlog.core.metadata.records import RESOURCE_BROKER, ConfigRecord
+from raftlog.ids import CLAIM_CONFIG_PREFIX, BrokerEpoch
+
+OWNERS: Final = "raftlog/owners/"
+VERSION: Final = 1
+FORMER_IDS_MAX: Final = 20
+ALL_BROKERS: Final = (RESOURCE_BROKER, "")
+
+_KEY: Final = re.compile(re.escape(OWNERS) + "([0-9]{20})")
+_TOKEN: Final = re.compile(re.escape(CLAIM_CONFIG_PREFIX) + r"([0-9]{1,19})\.([0-9]{1,19})\.([0-9a-f]+)=([0-9]{1,19})")
+
+
+class Token(NamedTuple):
+    """The proof that a cluster has made a link. The metadata log has it as a config of all brokers, which no broker applies or shows."""
+
+    generation: int
+    number: int
+    chance: str
+
+    @property
+    def config_name(self) -> str:
+        """Each token has a name of its own, so that a late request of a former keeper replaces none."""
+        return f"{CLAIM_CONFIG_PREFIX}{self.generation}.{self.number}.{self.chance}"
+
+
+class Link(Struct, frozen=True, kw_only=True):
+    """One claim of an archive, or one renewal."""
+
+    number: int
+    generation: int  # It begins at 1, and grows with each restore and each use of `archive.claim`.
+    chance: str
+    cluster_id: str
+    former_ids: tuple[str, ...] = ()  # The clusters from which restores have taken the archive. The last one comes last.
+    written_ms: int
+    period_ms: int = 0  # A running owner makes the next link within this time. 0: nobody needs to wait for it.
+
+    @property
+    def token(self) -> Token:
+        return Token(self.generation, self.number, self.chance)
+
+    @property
+    def first_record(self) -> ConfigRecord:
+        """The record that makes a new cluster the owner of this link."""
+        return ConfigRecord(resource_type=RESOURCE_BROKER, resource_name="", name=self.token.config_name, value="0")
+
+
+def link_key(number: int) -> str:
+    return f"{OWNERS}{number:020d}"
+
+
+def link_number(key: str) -> int | None:
+    match = _KEY.fullmatch(key)
+    return None if match is None else int(match[1])
+
+
+def tokens_of(image: MetadataImage) -> dict[Token, BrokerEpoch]:
+    """Return the cluster's tokens, each with the highest broker epoch that was registered before it."""
+    matches = (_TOKEN.fullmatch(f"{name}={value}") for name, value in image.configs.get(ALL_BROKERS, EMPTY).items())
+    return {Token(int(match[1]), int(match[2]), match[3]): int(match[4]) for match in matches if match is not None}
