@@ -32,6 +32,7 @@ TRANSACTION_STATE_TOPIC: Final = "__transaction_state"
 SHARE_STATE_TOPIC: Final = "__share_group_state"
 REMOTE_METADATA_TOPIC: Final = "__remote_log_metadata"  # As in Kafka, the protocol treats it like a topic of clients.
 INTERNAL_TOPICS: Final = frozenset({GROUP_METADATA_TOPIC, TRANSACTION_STATE_TOPIC, SHARE_STATE_TOPIC})
+BROKERS_TOPICS: Final = INTERNAL_TOPICS | {REMOTE_METADATA_TOPIC}  # Only brokers write them, so the tools treat all as internal.
 
 MACHINE_SETTING: Final = "broker.machine"
 # With a broker's id after it, this is a config that DescribeConfigs returns only if it is asked for: the machine in that registration.

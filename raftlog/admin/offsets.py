@@ -75,7 +75,7 @@ class OffsetAdmin(Connected):
         """Return the first offset at or after a time in each partition. The other arguments and the errors are those of `describe_offsets`.
 
         `at` is a datetime with a time zone, milliseconds since 1970, a string such as `"-10m"` or `"yesterday"`, or one of `"earliest"`,
-        `"latest"`, `"max-timestamp"`, `"earliest-local"` and `"latest-tiered"`.
+        `"latest"`, `"max-timestamp"`, `"earliest-local"`, `"latest-tiered"` and `"earliest-pending-upload"`.
         """
         time_ms = SPECIAL_TIMES[at] if isinstance(at, str) and at in SPECIAL_TIMES else timestamp_of(at, "at")
         found = offsets_at(self._brokers, choose(self._brokers, partitions, internal=internal), (time_ms,))

@@ -16,7 +16,7 @@ from .connected import Connected
 from .queries import topics as requests
 from .queries.configs import SOURCES, TOPIC, TOPIC_SOURCE, Resource, describe_several
 from .queries.offsets import EARLIEST, LATEST, known_offsets
-from .queries.partitions import find_topics, health_of, topics_of
+from .queries.partitions import find_topics, health_of, is_internal, topics_of
 from .queries.reassignments import count_added
 
 if TYPE_CHECKING:
@@ -214,7 +214,7 @@ def _describe(brokers: Brokers, names: Sequence[str]) -> dict[str, TopicDescript
         return TopicDescription(
             **vars(_summary_of(topic, added)),
             topic_id=format_uuid(topic.topic_id) if topic.topic_id.int else None,
-            internal=topic.is_internal,
+            internal=is_internal(topic),
             configs={config.name: config.value for config in own if SOURCES.get(config.config_source) == TOPIC_SOURCE},
             partitions=tuple(_partitions_of(topic, starts, ends)),
         )

@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from typing import Final, NamedTuple
 
 from raftlog.admin.queries.log_dirs import directories_of
-from raftlog.admin.queries.offsets import EARLIEST, LATEST, known_offsets
+from raftlog.admin.queries.offsets import LATEST, known_offsets, local_starts
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
 from raftlog.ids import TopicPartition
@@ -93,7 +93,7 @@ def past(brokers: Brokers, ends: Mapping[TopicPartition, int], sizes: Mapping[To
     """The last minutes, by the timestamps of the records. For the bytes, all records of a partition count as equally large."""
     step_s = PAST_S / PAST_STEPS
     times_s = [now_s - PAST_S + step_s * number for number in range(PAST_STEPS + 1)]
-    starts = known_offsets(brokers, list(ends), EARLIEST)
+    starts = local_starts(brokers, list(ends))
     weights = {key: sizes.get(key, 0) / max(1, ends[key] - start) for key, start in starts.items()}
     found = [known_offsets(brokers, list(ends), int(time_s * 1000)) for time_s in times_s]
     offsets = [{key: offset if offset >= 0 else ends[key] for key, offset in each.items()} for each in found]

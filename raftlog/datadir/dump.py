@@ -19,9 +19,11 @@ from raftlog.core.coordinators.tenants import TENANTS
 from raftlog.core.log.producers import ProducerStates
 from raftlog.core.log.transactions import AbortedTransaction
 from raftlog.core.metadata import records as metadata_records
+from raftlog.core.tiering import records as remote_records
+from raftlog.core.tiering.segments import SegmentState
 from raftlog.datadir.unpacking import UNPACKED_MIB_MAX, unpack
 from raftlog.errors import CorruptMessage, MessageTooLarge, RaftlogError, UnsupportedForMessageFormat
-from raftlog.ids import GROUP_METADATA_TOPIC, METADATA_TOPIC, TopicName, format_uuid
+from raftlog.ids import GROUP_METADATA_TOPIC, METADATA_TOPIC, REMOTE_METADATA_TOPIC, TopicName, format_uuid
 from raftlog.protocol.batches import BatchHeader, Compression, Record, verify
 from raftlog.protocol.control_records import ControlType, control_type_of, coordinator_epoch_of
 from raftlog.slices import at_once
@@ -212,6 +214,10 @@ def _content(record: Record, topic: TopicName) -> Entry:
         if topic == METADATA_TOPIC and record.value is not None:
             decoded = metadata_records.decode(record.value)
             return {"value": {"record": type(decoded).__name__} | plain(decoded)}
+        if topic == REMOTE_METADATA_TOPIC and record.value is not None:
+            remote = remote_records.decode(record.value)
+            state = remote.state if isinstance(remote, remote_records.PartitionDeleted) else SegmentState(remote.state).name
+            return {"value": {"record": type(remote).__name__} | plain(remote) | {"state": state}}
         if topic in TENANTS and record.key is not None:
             found = TENANTS[topic].decode(record.key, record.value)
             if found is not None:

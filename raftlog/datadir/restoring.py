@@ -17,7 +17,7 @@ from raftlog.client.errors import ClientError, file_error
 from raftlog.client.wire import check
 from raftlog.codes import Code
 from raftlog.errors import MessageTooLarge
-from raftlog.ids import INTERNAL_TOPICS, TopicPartition, format_uuid
+from raftlog.ids import BROKERS_TOPICS, TopicPartition, format_uuid
 from raftlog.protocol.batches import BatchHeader, Compression, Record
 from raftlog.text.display import counted
 
@@ -88,7 +88,7 @@ def restore_records(
 def target_of(stored: StoredAside, topic: str | None, partition: int | None) -> TopicPartition:
     """Return where the records go: by default to the partition that had them."""
     own = stored.about.name
-    if topic is None and own.topic in INTERNAL_TOPICS:
+    if topic is None and own.topic in BROKERS_TOPICS:
         own = TopicPartition(INTERNAL_PREFIX + own.topic, 0)
     return TopicPartition(topic or own.topic, own.partition if partition is None else partition)
 

@@ -43,7 +43,7 @@ from .checks.disks import HORIZONS_S
 from .checks.settings import TOPIC_SETTINGS
 from .facts import Broker, Clock, Damage, Directory, Facts, Growth, Partition, Setting
 from .findings import listed, some, verb
-from .growth import largest_topic
+from .growth import kept_on_disk, largest_topic
 from .stored_quorum import StoredController, quorum_damages
 from .topic_ids import damaged_topic_ids
 
@@ -265,7 +265,7 @@ def growth_of(files: PartitionFiles, config: Mapping[str, Setting], *, now_s: fl
             if segment.modified_s > since_s:
                 written[window_s] += segment.size_bytes * (segment.modified_s - since_s) / (segment.modified_s - began_s)
         began_s = segment.modified_s
-    kept_ms, kept_bytes = int(config["retention.ms"].value), int(config["retention.bytes"].value)
+    kept_ms, kept_bytes = kept_on_disk(config)
     by_time = max(0.0, files.segments[0].modified_s + kept_ms / 1000 - now_s) if kept_ms >= 0 else float("inf")
     growth = []
     for window_s, size_bytes in written.items():

@@ -188,3 +188,6 @@ class Facts:
     def topic_setting(self, topic: str, name: str) -> str | None:
         found = (self.topic_settings or {}).get(topic, {}).get(name)
         return None if found is None else found.value
+
+    def is_tiered(self, topic: str) -> bool:
+        return self.topic_setting(topic, "remote.storage.enable") == "true"

@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
 from raftlog.admin.queries.log_dirs import LogDirectory
-from raftlog.admin.queries.offsets import EARLIEST, LATEST, OffsetAt, list_offsets
+from raftlog.admin.queries.offsets import EARLIEST, LATEST, OffsetAt, known_offsets, list_offsets, local_starts
 from raftlog.client.brokers import Brokers
+from raftlog.config.archive import LIKE_RETENTION
 from raftlog.ids import TopicPartition
 
 from .checks.disks import HORIZONS_S
-from .facts import Facts, Growth
+from .facts import Facts, Growth, Setting
 
 SIZE_BYTES_MIN: Final = 1 << 20  # Smaller partitions do not fill a disk.
 PARTITIONS_MAX: Final = 200  # Only this many of the largest partitions of a directory are measured.
@@ -27,6 +28,8 @@ def growth_of_replicas(
     for row in directories:
         largest = sorted(row.replicas, key=lambda item: -item.size_bytes)[:PARTITIONS_MAX]
         sizes |= {(row.broker, item.topic, item.partition): item.size_bytes for item in largest if item.size_bytes >= SIZE_BYTES_MIN}
+    trimmed = _trimmed(brokers, sorted({TopicPartition(topic, number) for _, topic, number in sizes if facts.is_tiered(topic)}))
+    sizes = {key: size_bytes for key, size_bytes in sizes.items() if key[1:] not in trimmed}
     partitions = sorted({TopicPartition(topic, number) for _, topic, number in sizes})
     if not partitions:
         return {}
@@ -41,6 +44,23 @@ def growth_of_replicas(
     return growth
 
 
+def _trimmed(brokers: Brokers, tiered: Sequence[TopicPartition]) -> set[TopicPartition]:
+    """Return the partitions whose local retention deletes already. They grow only while uploads are behind, which the check `archive` covers."""
+    starts, local = (known_offsets(brokers, tiered, EARLIEST), local_starts(brokers, tiered)) if tiered else ({}, {})
+    return {partition for partition in starts.keys() & local.keys() if starts[partition] < local[partition]}
+
+
+def kept_on_disk(config: Mapping[str, Setting]) -> tuple[int, int]:
+    """PURE. Return the limits of a topic's records on a broker's disk: their age in ms, and their size. -1 is no limit."""
+    values = {name: setting.value for name, setting in config.items()}
+
+    def limit(name: str) -> int:
+        local = int(values.get(f"local.{name}") or LIKE_RETENTION)
+        return local if values.get("remote.storage.enable") == "true" and local != LIKE_RETENTION else int(values.get(name) or -1)
+
+    return limit("retention.ms"), limit("retention.bytes")
+
+
 def growth_of(offsets: Sequence[OffsetAt], size_bytes: int, facts: Facts, topic: str, *, now_ms: int) -> tuple[Growth, ...]:
     """PURE. The growth of one partition from its offsets at EARLIEST, LATEST, OLDEST and the start of each period.
 
@@ -48,8 +68,7 @@ def growth_of(offsets: Sequence[OffsetAt], size_bytes: int, facts: Facts, topic:
     """
     start, end, oldest, *begins = offsets
     record_bytes = size_bytes / max(end.offset - start.offset, 1)
-    kept_ms = int(facts.topic_setting(topic, "retention.ms") or -1)
-    kept_bytes = int(facts.topic_setting(topic, "retention.bytes") or -1)
+    kept_ms, kept_bytes = kept_on_disk((facts.topic_settings or {}).get(topic, {}))
     if "delete" not in (facts.topic_setting(topic, "cleanup.policy") or "delete"):
         return ()
     found = []

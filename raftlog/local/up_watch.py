@@ -120,15 +120,15 @@ def look(brokers: Brokers) -> tuple[ClusterView, Any]:
 
 def summarise(metadata: Any, *, controller: int | None, added: Mapping[TopicPartition, int], voters: frozenset[int] = frozenset()) -> ClusterView:
     """Count the partitions in a Metadata response. `added` are the replicas that moves in progress add to each."""
-    from raftlog.admin.queries.partitions import health_of
+    from raftlog.admin.queries.partitions import health_of, is_internal
 
     partitions = [partition for topic in metadata.topics for partition in topic.partitions]
     return ClusterView(
         brokers=frozenset(broker.node_id for broker in metadata.brokers),
         controller=controller,
         voters=voters,
-        topics=sum(not topic.is_internal for topic in metadata.topics),
-        partitions=sum(len(topic.partitions) for topic in metadata.topics if not topic.is_internal),
+        topics=sum(not is_internal(topic) for topic in metadata.topics),
+        partitions=sum(len(topic.partitions) for topic in metadata.topics if not is_internal(topic)),
         **health_of(metadata.topics, added),
         leads=Counter(partition.leader_id for partition in partitions),
         in_sync=Counter(node for partition in partitions for node in partition.isr_nodes),

@@ -11,7 +11,15 @@ from collections import Counter, deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from raftlog.broker.replication.reads import EARLIEST_TIMESTAMP_MS, LATEST_TIMESTAMP_MS, Fetched, FetchLimits, FetchTarget, Isolation
+from raftlog.broker.replication.reads import (
+    EARLIEST_LOCAL_TIMESTAMP_MS,
+    EARLIEST_TIMESTAMP_MS,
+    LATEST_TIMESTAMP_MS,
+    Fetched,
+    FetchLimits,
+    FetchTarget,
+    Isolation,
+)
 from raftlog.core.coordinators.keys import partition_of
 from raftlog.core.sharing.records_in_flight import State
 from raftlog.environment import in_memory
@@ -25,7 +33,7 @@ from raftlog.errors import (
     UnknownTopicOrPartition,
     error_for,
 )
-from raftlog.ids import GROUP_METADATA_TOPIC, INTERNAL_TOPICS, GroupId, NodeId, Offset, TopicName, TopicPartition
+from raftlog.ids import BROKERS_TOPICS, GROUP_METADATA_TOPIC, GroupId, NodeId, Offset, TopicName, TopicPartition
 from raftlog.protocol.batches import BatchHeader, decode_batch, iterate_batches
 
 if TYPE_CHECKING:
@@ -101,7 +109,7 @@ class Inspector:
         """Raises UnknownTopicOrPartition."""
         found: Topic | None = self.image.topics.get(name)
         if found is None:
-            raise UnknownTopicOrPartition(_unknown("topic", name, self.image.topics.keys() - INTERNAL_TOPICS))
+            raise UnknownTopicOrPartition(_unknown("topic", name, self.image.topics.keys() - BROKERS_TOPICS))
         return found
 
     def _brokers(self) -> list[BrokerRole]:
@@ -172,7 +180,7 @@ class Inspector:
             finished.update({place: max(state.delivery_complete_count, 0) for place, state in states.items()})
         else:
             offsets = await self.committed(group)
-        subscribed = [topic for topic in self.image.topics.values() if topic.name not in INTERNAL_TOPICS and members.is_subscribed(topic.name)]
+        subscribed = [topic for topic in self.image.topics.values() if topic.name not in BROKERS_TOPICS and members.is_subscribed(topic.name)]
         places = offsets.keys() | {TopicPartition(topic.name, number) for topic in subscribed for number in topic.partitions}
         known = [place for place in sorted(places) if self.image.partition(place) is not None]
         return {place: max(await self._count(place, offsets.get(place, 0)) - finished[place], 0) for place in known}
@@ -250,6 +258,9 @@ class Inspector:
                 broker, end = await self._leader(partition)
                 continue
             if not len(fetched.records):
+                stable = await broker.replicas.list_offset(partition, LATEST_TIMESTAMP_MS, isolation=isolation)
+                if offset < min(stable.offset, (await broker.replicas.list_offset(partition, EARLIEST_LOCAL_TIMESTAMP_MS)).offset):
+                    continue  # The archive has not answered yet.
                 return  # The next records belong to an open transaction.
             for header, batch in _visible(fetched):
                 yield header, batch

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final
 
 from raftlog.errors import ApiError
-from raftlog.ids import INTERNAL_TOPICS, NodeId, TopicPartition
+from raftlog.ids import BROKERS_TOPICS, NodeId, TopicPartition
 from raftlog.testing.inspection import Inspector, Record
 
 if TYPE_CHECKING:
@@ -23,7 +23,7 @@ LEADER_WAIT_MS: Final = 200  # The test may have failed because there is none.
 async def describe(nodes: Mapping[NodeId, Node]) -> str:
     """Return the last records of the topics, and how far the groups are."""
     inspector = Inspector(nodes, leader_wait_ms=LEADER_WAIT_MS)
-    names = sorted(inspector.image.topics.keys() - INTERNAL_TOPICS)
+    names = sorted(inspector.image.topics.keys() - BROKERS_TOPICS)
     groups = inspector.group_ids()
     lines = []
     for name in names[:TOPICS_MAX]:

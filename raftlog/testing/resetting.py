@@ -22,7 +22,7 @@ from raftlog.core.metadata import records as r
 from raftlog.core.metadata.features import MIN_ISR_CONFIG
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.errors import ApiError, NotController
-from raftlog.ids import TRANSACTION_STATE_TOPIC, ProducerId
+from raftlog.ids import REMOTE_METADATA_TOPIC, TRANSACTION_STATE_TOPIC, ProducerId
 from raftlog.testing.inspection import OwnedTransaction, transactions
 
 if TYPE_CHECKING:
@@ -33,6 +33,7 @@ if TYPE_CHECKING:
 METADATA_TIMEOUT_MS: Final = 60_000
 RETRY_PAUSE_MS: Final = 1
 ABORTS_MAX: Final = 1000  # A program that goes on starting transactions can't hold up the reset for longer.
+KEPT_TOPICS: Final = (TRANSACTION_STATE_TOPIC, REMOTE_METADATA_TOPIC)  # By the second, brokers find the remote segments of the removed topics.
 
 logger = logging.getLogger(__name__)
 
@@ -92,7 +93,7 @@ async def _submit(nodes: Sequence[Node], decide: Decide) -> int:
 
 def _decide(settings: Settings, image: MetadataImage) -> Decision[r.MetadataRecord, None]:
     records: list[r.MetadataRecord] = [
-        r.RemoveTopicRecord(topic_id=topic.topic_id) for topic in image.topics.values() if topic.name != TRANSACTION_STATE_TOPIC
+        r.RemoveTopicRecord(topic_id=topic.topic_id) for topic in image.topics.values() if topic.name not in KEPT_TOPICS
     ]
     for (kind, name), values in image.configs.items():
         if kind != r.RESOURCE_TOPIC:  # The configs of topics are removed with the topics.

@@ -15,7 +15,7 @@ from raftlog.ids import TopicPartition
 from raftlog.text.display import size_text
 
 from ..queries.log_dirs import replica_sizes
-from ..queries.offsets import EARLIEST, LATEST, known_offsets
+from ..queries.offsets import LATEST, known_offsets, local_starts
 from ..queries.partitions import grouped
 from ..queries.reassignments import Ongoing, assignment_of, list_ongoing
 from .placement import Assignment
@@ -82,7 +82,7 @@ class CopyMeter:
         partitions = sorted(ongoing)
         try:
             sizes = replica_sizes(self._brokers, nodes, grouped(partitions))
-            starts, ends = (known_offsets(self._brokers, partitions, time_ms) for time_ms in (EARLIEST, LATEST))
+            starts, ends = local_starts(self._brokers, partitions), known_offsets(self._brokers, partitions, LATEST)
         except ClientError:
             return self._fraction
         written = written_bytes(ongoing, sizes, starts, self._ends, ends)

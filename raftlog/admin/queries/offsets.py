@@ -18,15 +18,17 @@ from .partitions import partitions_in, topics_with
 MAX_TIMESTAMP: Final = -3
 EARLIEST_LOCAL: Final = -4
 LATEST_TIERED: Final = -5
+EARLIEST_PENDING_UPLOAD: Final = -6
 SPECIAL_TIMES: Final[Mapping[str, int]] = {
     "earliest": EARLIEST,
     "latest": LATEST,
     "max-timestamp": MAX_TIMESTAMP,
     "earliest-local": EARLIEST_LOCAL,
     "latest-tiered": LATEST_TIERED,
+    "earliest-pending-upload": EARLIEST_PENDING_UPLOAD,
 }
 OFFSET_MAX: Final = 2**63 - 1
-VERSION_MIN: Final[Mapping[int, int]] = {MAX_TIMESTAMP: 7, EARLIEST_LOCAL: 8, LATEST_TIERED: 9}
+VERSION_MIN: Final[Mapping[int, int]] = {MAX_TIMESTAMP: 7, EARLIEST_LOCAL: 8, LATEST_TIERED: 9, EARLIEST_PENDING_UPLOAD: 11}
 VIEW_RETRY_S: Final = 1.0  # Longer than an election. Offsets that are still unknown are shown as unknown.
 CONSUMER: Final = -1  # The replica id of a client that is not a broker.
 
@@ -125,6 +127,14 @@ def known_offsets(
     """Return the offsets of partitions at one time, see `list_offsets`, without those that have no leader or were just deleted."""
     found = list_offsets(brokers, dict.fromkeys(partitions, time_ms), leaders=leaders, retry_s=VIEW_RETRY_S, is_committed=is_committed)
     return {partition: at.offset for partition, at in found.items() if isinstance(at, OffsetAt)}
+
+
+def local_starts(brokers: Brokers, partitions: Sequence[TopicPartition]) -> dict[TopicPartition, int]:
+    """Return the first offsets on the leaders' disks, see `known_offsets`. The size of a replica counts only the records from there on."""
+    try:
+        return known_offsets(brokers, partitions, EARLIEST_LOCAL)
+    except ClientError:  # Before Kafka 3.5, all records are local.
+        return known_offsets(brokers, partitions, EARLIEST)
 
 
 def choose_offsets(

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from raftlog.client.errors import InvalidArgument, NotFound
 from raftlog.client.wire import check
 from raftlog.codes import Code
-from raftlog.ids import TopicPartition
+from raftlog.ids import REMOTE_METADATA_TOPIC, TopicPartition
 from raftlog.text.times import NUMBER_LENGTH_MAX
 
 if TYPE_CHECKING:
@@ -61,6 +61,11 @@ def parse_numbers(text: str) -> tuple[int, ...]:
             raise InvalidArgument(f"{part!r} is not a range from a lower to a higher number, with at most {PARTITIONS_MAX:,} numbers")
         numbers.update(dict.fromkeys(chosen))
     return tuple(numbers)
+
+
+def is_internal(topic: Fields) -> bool:
+    """True if only brokers write this topic of a Metadata response."""
+    return bool(topic.is_internal) or topic.name == REMOTE_METADATA_TOPIC
 
 
 def topics_of(metadata: Fields, *, internal: bool) -> dict[str, Fields]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
@@ -41,10 +42,10 @@ class PartitionClient:
         """Yield the batches with these offsets, also control batches and those of aborted transactions."""
         offset = offsets.start
         while offset < offsets.stop:
-            fields = fetch_request(self.name, offset, size_bytes=FETCH_BYTES)
-            found = list(iterate_batches(self._ask(ApiKey.FETCH, fields, "partitions").records or b""))
-            if not found:
-                raise ClientError(f"{self.name}: the leader has not sent offset {offset}; try again")
+            fields, deadline_s = fetch_request(self.name, offset, size_bytes=FETCH_BYTES), time.monotonic() + self._brokers.retry_s
+            while not (found := list(iterate_batches(self._ask(ApiKey.FETCH, fields, "partitions").records or b""))):
+                if time.monotonic() >= deadline_s:  # Until then, the leader may be waiting for its archive.
+                    raise ClientError(f"{self.name}: the leader has not sent offset {offset}; try again")
             yield from found
             offset = found[-1][0].end_offset
 

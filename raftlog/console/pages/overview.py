@@ -13,7 +13,7 @@ from starlette.routing import Route
 
 from raftlog.admin.queries.cluster import registered_brokers
 from raftlog.admin.queries.log_dirs import directories_of
-from raftlog.admin.queries.partitions import health_of
+from raftlog.admin.queries.partitions import health_of, is_internal
 from raftlog.admin.queries.quorum import describe_quorum
 from raftlog.admin.queries.reassignments import count_added
 from raftlog.client.brokers import Brokers
@@ -90,7 +90,7 @@ def survey(brokers: Brokers) -> Survey:
         for node_id in sorted(addresses.keys() | voters)
     ]
     added = count_added(brokers, metadata.topics)
-    return Survey(nodes, sum(not topic.is_internal for topic in metadata.topics), len(partitions), **health_of(metadata.topics, added))
+    return Survey(nodes, sum(not is_internal(topic) for topic in metadata.topics), len(partitions), **health_of(metadata.topics, added))
 
 
 def disk_of(brokers: Brokers, node_id: int) -> dict[str, Any]:

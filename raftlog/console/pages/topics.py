@@ -29,7 +29,7 @@ COLUMNS: Final = {
     "partitions": Column("Partitions", lambda row: row["partition_count"], is_number=True),
     "replicas": Column("Replicas", lambda row: row["replication_factor"], is_number=True),
     RECORDS: Column("Records", lambda row: row[RECORDS], is_number=True, help="The offsets from start to end, including those of removed records"),
-    "size": Column("Size", lambda row: row["size_bytes"], is_number=True, help="The size of one replica of each partition"),
+    "size": Column("Size", lambda row: row["size_bytes"], is_number=True, help="The size of one replica of each partition, without the archive"),
     "health": Column("Health", lambda row: (row["leaderless"], row["under_replicated"]), is_number=True),
 }
 

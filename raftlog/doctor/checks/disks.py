@@ -55,17 +55,24 @@ def check_space(facts: Facts) -> Iterator[Finding]:
             "A broker can't write when its disk is full, and other brokers must take over its partitions.",
             (
                 Fix(shell_command("raftlog", "cluster", "log-dirs", "--broker", nodes[0], "--replicas"), "shows what takes the space"),
-                Fix(
-                    shell_command("raftlog", "topics", "alter", *with_options([topic], "--config", "retention.ms=86400000")),
-                    "keeps its records for a day",
-                ),
-                Fix(
-                    shell_command("raftlog", "topics", "delete-records", *with_options([topic], "--before", "-1d")),
-                    "frees space at the next retention check",
-                ),
+                *_shrinking(topic, is_tiered=facts.is_tiered(topic)),
             ),
             tuple(f"broker {node}" for node in nodes),
         )
+
+
+def _shrinking(topic: str, *, is_tiered: bool) -> tuple[Fix, ...]:
+    """The commands that make a topic smaller on the disks. A tiered one need not lose records for that."""
+
+    def command(name: str, *options: str) -> str:
+        return shell_command("raftlog", "topics", name, *with_options([topic], *options))
+
+    if is_tiered:
+        return (Fix(command("alter", "--config", "local.retention.ms=3600000"), "keeps records older than an hour only in the archive"),)
+    return (
+        Fix(command("alter", "--config", "retention.ms=86400000"), "keeps its records for a day"),
+        Fix(command("delete-records", "--before", "-1d"), "frees space at the next retention check"),
+    )
 
 
 def disks_of(directories: Sequence[Directory]) -> list[list[Directory]]:

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from math import sqrt
 from typing import Final
 
-from raftlog.ids import GROUP_METADATA_TOPIC, SHARE_STATE_TOPIC, TRANSACTION_STATE_TOPIC, TopicPartition
+from raftlog.ids import GROUP_METADATA_TOPIC, REMOTE_METADATA_TOPIC, SHARE_STATE_TOPIC, TRANSACTION_STATE_TOPIC, TopicPartition
 from raftlog.text.display import counted
 from raftlog.text.shell import shell_command, with_options
 
@@ -25,6 +25,7 @@ INTERNAL: Final = {
     GROUP_METADATA_TOPIC: "consumer groups stop",
     TRANSACTION_STATE_TOPIC: "transactions stop",
     SHARE_STATE_TOPIC: "share groups stop",
+    REMOTE_METADATA_TOPIC: "uploads to the archive stop",
     "_schemas": "the schema registry stops",
 }
 

@@ -26,7 +26,7 @@ SHARED_SETTINGS: Final = (
 )
 TOPIC_SETTINGS: Final = (
     *("cleanup.policy", "retention.ms", "retention.bytes", "segment.ms", "segment.bytes"),
-    *("min.insync.replicas", "unclean.leader.election.enable"),
+    *("min.insync.replicas", "unclean.leader.election.enable", "remote.storage.enable", "local.retention.ms", "local.retention.bytes"),
 )
 TOPIC: Final = "topic"  # The source of a value that was set for this topic.
 INTERNAL_FACTORS: Final = {  # The settings by which Kafka creates its internal topics when they are first needed.

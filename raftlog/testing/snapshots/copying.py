@@ -12,7 +12,7 @@ from raftlog.client.async_brokers import TOPIC_RESOURCE, AsyncBrokers
 from raftlog.client.lookups import EARLIEST, LATEST
 from raftlog.core.coordinators.groups.offsets import TopicOffset
 from raftlog.errors import RaftlogError
-from raftlog.ids import NodeId, Offset, TopicName, TopicPartition
+from raftlog.ids import REMOTE_METADATA_TOPIC, NodeId, Offset, TopicName, TopicPartition
 from raftlog.network.peer_login import Login
 from raftlog.protocol.apis import ApiKey
 from raftlog.protocol.batches import iterate_headers
@@ -22,6 +22,7 @@ CLIENT_ID: Final = "raftlog-snapshot"
 TIMEOUT_MS: Final = 30_000  # For each request.
 FETCH_BYTES: Final = 16 * 1024 * 1024
 REQUESTS_AT_ONCE_MAX: Final = 8
+EMPTY_FETCHES_MAX: Final = 60  # In a row. A leader that waits for its archive answers without records after half a second.
 SET_FOR_TOPIC: Final = 1  # The source of a config that is not a default.
 
 
@@ -58,13 +59,15 @@ async def copy_cluster(servers: str, patterns: Iterable[str], *, newest: int | N
         configs = await source.configs(names)
         topics = {}
         for name in names:
-            copies = await asyncio.gather(*(source.partition(TopicPartition(name, index), newest) for index in range(len(known[name].partitions))))
+            keys = [TopicPartition(name, index) for index in range(len(known[name].partitions))]
+            is_tiered = configs[name].get("remote.storage.enable", "").lower() == "true"
+            copies = await asyncio.gather(*(source.partition(key, newest, is_tiered=is_tiered) for key in keys))
             topics[name] = TopicCopy(configs[name], copies)
         return ClusterCopy(topics, await source.offsets(frozenset(names)))
 
 
 def _matching(topics: Mapping[TopicName, Fields], patterns: Iterable[str]) -> list[TopicName]:
-    names = sorted(name for name, topic in topics.items() if not topic.is_internal)
+    names = sorted(name for name, topic in topics.items() if not topic.is_internal and name != REMOTE_METADATA_TOPIC)
     found: set[TopicName] = set()
     for pattern in patterns:
         matching = [name for name in names if fnmatchcase(name, pattern)]
@@ -90,14 +93,15 @@ class _Source:
             found[result.resource_name] = {config.name: config.value for config in overrides}
         return found
 
-    async def partition(self, key: TopicPartition, newest: int | None) -> PartitionCopy:
+    async def partition(self, key: TopicPartition, newest: int | None, *, is_tiered: bool) -> PartitionCopy:
         async with self._turns:
             start_offset, end_offset = [await self._brokers.offset(key, time_ms, is_committed=True) for time_ms in (EARLIEST, LATEST)]
-            return await self._batches(key, start_offset if newest is None else max(start_offset, end_offset - newest), end_offset)
+            start_offset = start_offset if newest is None else max(start_offset, end_offset - newest)
+            return await self._batches(key, start_offset, end_offset, is_tiered=is_tiered)
 
-    async def _batches(self, key: TopicPartition, start_offset: Offset, end_offset: Offset) -> PartitionCopy:
+    async def _batches(self, key: TopicPartition, start_offset: Offset, end_offset: Offset, *, is_tiered: bool) -> PartitionCopy:
         batches = bytearray()
-        next_offset = start_offset
+        next_offset, empty_count = start_offset, 0
         while next_offset < end_offset:
             fetched = await self._brokers.fetch(key, next_offset, size_bytes=FETCH_BYTES, is_committed=True)
             before = next_offset
@@ -106,8 +110,11 @@ class _Source:
                     break
                 batches += fetched[position : position + header.size_bytes]
                 next_offset = header.end_offset
-            if next_offset == before:
+            empty_count = empty_count + 1 if next_offset == before else 0
+            if empty_count and (len(fetched) or not is_tiered):
                 break  # What was there at the end is compacted away.
+            if empty_count > EMPTY_FETCHES_MAX:
+                raise RaftlogError(f"{key}: the leader has not sent offset {next_offset}; its archive may be down")
         return PartitionCopy(start_offset, bytes(batches))
 
     async def offsets(self, topics: frozenset[TopicName]) -> Mapping[str, Sequence[TopicOffset]]:

@@ -30,13 +30,15 @@ from raftlog.testing.snapshots.copying import ClusterCopy, PartitionCopy
 REPLICAS_MAX: Final = 3
 APPENDED_BYTES: Final = 128 * 1024  # In one turn of the event loop, about.
 RETRY_PAUSE_MS: Final = 2
+OF_TIERING: Final = ("remote.", "local.retention.")
 MIN_IN_SYNC: Final = "min.insync.replicas"
 
 
 async def restore(nodes: Sequence[Node], copy: ClusterCopy) -> None:
     """Create the topics of a snapshot with their records, and commit the offsets. Raises ApiError if a topic exists already."""
     image = max((node.image for node in nodes), key=lambda image: image.offset)
-    request = Fields(topics=[_asked(name, copy, replicas=min(REPLICAS_MAX, len(nodes))) for name in copy.topics], validate_only=False)
+    replicas, has_archive = min(REPLICAS_MAX, len(nodes)), bool(nodes[0].settings.archive_url)
+    request = Fields(topics=[_asked(name, copy, replicas=replicas, has_archive=has_archive) for name in copy.topics], validate_only=False)
     decision = at_once(decide_create_topics(image, request, settings=nodes[0].settings, chance=random.Random()))
     for result in decision.reply["topics"]:
         if result["error_code"]:
@@ -74,10 +76,13 @@ async def restore(nodes: Sequence[Node], copy: ClusterCopy) -> None:
     await asyncio.gather(*(_commit(nodes, group_id, offsets) for group_id, offsets in copy.offsets.items()))
 
 
-def _asked(name: str, copy: ClusterCopy, *, replicas: int) -> Fields:
-    """Return a topic of a CreateTopics request. Configs that only other releases or vendors know are left out."""
+def _asked(name: str, copy: ClusterCopy, *, replicas: int, has_archive: bool) -> Fields:
+    """Return a topic of a CreateTopics request. Configs that only other releases or vendors know are left out.
+
+    So are those of tiered storage, unless the cluster has an archive.
+    """
     topic = copy.topics[name]
-    configs = {key: value for key, value in topic.configs.items() if key in KEYS}
+    configs = {key: value for key, value in topic.configs.items() if key in KEYS and (has_archive or not key.startswith(OF_TIERING))}
     if int(configs.get(MIN_IN_SYNC, 1)) > replicas:
         configs[MIN_IN_SYNC] = str(replicas)
     listed = [Fields(name=key, value=value) for key, value in configs.items()]

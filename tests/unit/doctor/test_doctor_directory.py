@@ -18,6 +18,7 @@ from raftlog.doctor.diagnosis import diagnose_directory
 from raftlog.doctor.directory import growth_of, read_directory
 from raftlog.doctor.facts import Facts, Growth, Setting
 from raftlog.doctor.growth import growth_of as growth_of_offsets
+from raftlog.doctor.growth import kept_on_disk
 from raftlog.protocol.batches import Record, encode_batch
 from raftlog.storage.checkpoints import MetaProperties, format_partition_metadata
 
@@ -161,3 +162,9 @@ def test_no_disk_is_blamed_for_lost_backslashes(node: Path) -> None:
     config.write_text(config.read_text().rstrip() + r",C:\raftlog\new")
     texts = [damage.text for damage in read_directory(node).damages]
     assert "lost its backslashes" in texts[0] and not any("missing" in text or "\n" in text for text in texts)
+
+
+def test_a_tiered_partition_grows_until_its_local_retention() -> None:
+    tiered = {"remote_storage_enable": "true", "retention_ms": "9000", "retention_bytes": "7000", "local_retention_ms": "5"}
+    assert kept_on_disk(settings(**tiered, local_retention_bytes="-2")) == (5, 7000)
+    assert kept_on_disk(settings(**tiered | {"remote_storage_enable": "false"})) == (9000, 7000)

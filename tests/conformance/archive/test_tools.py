@@ -1,0 +1,91 @@
+"""The commands and the test kit with a topic whose oldest records are only in the archive."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from command_line import from_json, output
+
+from raftlog.admin.queries.records import PartitionClient
+from raftlog.client.brokers import Brokers
+from raftlog.client.session import Session
+from raftlog.datadir.dump import Choice, dump
+from raftlog.doctor.diagnosis import diagnose_directory
+from raftlog.ids import REMOTE_METADATA_TOPIC, TopicPartition
+from raftlog.protocol.batches import Compression, Record
+from raftlog.testing import Cluster
+
+COUNT = 12
+VALUES = [b"%04d" % number * 250 for number in range(COUNT)]
+ORDERS = TopicPartition("orders", 0)
+TIERED = {"remote.storage.enable": "true", "segment.bytes": 4000, "local.retention.bytes": 1, "retention.ms": -1}
+
+
+def write(cluster: Cluster) -> None:
+    with Brokers(Session(cluster.bootstrap_servers, timeout_s=60)) as brokers:
+        client = PartitionClient(brokers, ORDERS)
+        for value in VALUES:
+            client.write([Record(0, 1_700_000_000_000, None, value)], Compression.NONE)
+
+
+@pytest.fixture
+def cluster(tmp_path: Path) -> Iterator[Cluster]:
+    (tmp_path / "archive").mkdir()
+    settings = {"archive.url": str(tmp_path / "archive"), "archive.interval.ms": 500, "log.retention.check.interval.ms": 100}
+    with Cluster(nodes=1, settings=settings | {"remote.fetch.max.wait.ms": 1}, directory=str(tmp_path / "nodes")) as running:
+        running.create_topic("orders", config=TIERED)
+        write(running)
+        running.wait_until(lambda: running.node(1).logs.get(ORDERS).log_start_offset >= COUNT - 3)
+        yield running
+
+
+def slow_down_reads(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let the first fetch of each segment return without records."""
+    tiering = cluster.node(1).broker.tiering
+    get = tiering.archive.store.get
+
+    async def slowly(*arguments, **options):
+        await tiering.archive.clock.sleep_ms(10)
+        return await get(*arguments, **options)
+
+    monkeypatch.setattr(tiering.archive.store, "get", slowly)
+
+
+@pytest.mark.parametrize("reader", ["records", "snapshot", "batches", "consume"])
+def test_readers_wait_for_a_slow_archive(cluster: Cluster, monkeypatch: pytest.MonkeyPatch, reader: str) -> None:
+    slow_down_reads(cluster, monkeypatch)
+    if reader == "records":
+        assert [record.value for record in cluster.records("orders")] == VALUES
+    elif reader == "snapshot":
+        with Cluster.restore(cluster.snapshot(), nodes=1) as plain:
+            assert list(plain.newest_image().topics) == ["orders"]
+            assert [record.value for record in plain.records("orders")] == VALUES
+    elif reader == "batches":
+        with Brokers(Session(cluster.bootstrap_servers, timeout_s=60)) as brokers:
+            assert len(list(PartitionClient(brokers, ORDERS).batches(range(COUNT)))) == COUNT
+    else:
+        assert output(cluster, "consume", "orders", "--count", str(COUNT)).split() == [value.decode() for value in VALUES]
+
+
+def test_the_tools_know_the_archive_and_its_topic(cluster: Cluster, tmp_path: Path) -> None:
+    def offset(at: str) -> int:
+        return int(output(cluster, "offsets", "orders", "--at", at).splitlines()[1].split()[2])
+
+    cluster.wait_until(lambda: cluster.node(1).broker.tiering.archive.copies.size_bytes > 1000 * COUNT)
+    assert (offset("earliest"), offset("earliest-local") >= COUNT - 3) == (0, True)
+    assert offset("earliest-local") <= offset("earliest-pending-upload") <= COUNT
+    assert REMOTE_METADATA_TOPIC not in output(cluster, "topics", "list") + cluster.describe()
+    assert "'internal': True" in str(from_json(cluster, "topics", "describe", REMOTE_METADATA_TOPIC))
+    cluster.reset()
+    assert list(cluster.newest_image().topics) == [REMOTE_METADATA_TOPIC]
+    cluster.create_topic("orders", config=TIERED)
+    assert cluster.records("orders") == []
+    cluster.stop(1)
+    (segment,) = tmp_path.glob(f"nodes/**/{REMOTE_METADATA_TOPIC}-0/*.log")
+    values = [entry["value"] for entry in dump(str(segment), Choice()) if entry["type"] == "record"]
+    assert [(value["record"], value["state"]) for value in values[:2]] == [("SegmentAdded", "COPY_STARTED"), ("SegmentUpdated", "COPY_FINISHED")]
+    assert values[0]["segment_id"]["partition"]["name"] == "orders"
+    assert (segment.parent.parent / "raftlog-remote-segments").exists()
+    assert list(diagnose_directory(segment.parent.parent, ignore=["disk-space"])) == []
