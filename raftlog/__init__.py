@@ -16,6 +16,7 @@ The map of this tree. Imports go downward only. Modules marked PURE decide witho
     tables/       topics as Arrow tables: `read` and `write`, SQL, Parquet and CSV files
     local/        prepares and runs nodes on this machine
     datadir/      the files of a node: dump, migrate, recover, restore
+    restore/      a new cluster from an archive
     records/      reads and sends records; the one codec for Avro, Protobuf and JSON Schema
     registry/     the schema registry, over the topic `_schemas`
     admin/        typed questions and changes; plans for moves

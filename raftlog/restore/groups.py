@@ -1,0 +1,225 @@
+"""PURE. The groups of a restored cluster: fresh logs of `__consumer_offsets` and `__share_group_state`, made from their copies.
+
+Groups keep their type, their epochs and their offsets, and lose their members. No offset is past the end of its restored partition:
+the group would skip the records that are written there next.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final, Literal, NamedTuple, TypeAlias
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from raftlog.core.coordinators.groups import codec
+from raftlog.core.coordinators.groups.classic.records import GroupValue
+from raftlog.core.coordinators.groups.consumer.records import RegexKey
+from raftlog.core.coordinators.groups.records import NO_TIMESTAMP_MS, ByMember, CoordinatorRecord, Key, OffsetKey, OffsetValue
+from raftlog.core.coordinators.groups.share.records import ShareGroupKey, ShareGroupValue, ShareStates, ShareStatesKey, TopicStates
+from raftlog.core.coordinators.keys import partition_of
+from raftlog.core.coordinators.shard import KeyValue
+from raftlog.core.coordinators.share import records as share
+from raftlog.core.coordinators.share.shard import ShareShard
+from raftlog.core.log.newest import NewestRecords
+from raftlog.core.sharing.records_in_flight import FINISHED
+from raftlog.core.tiering.segments import RemoteName
+from raftlog.ids import NO_LEADER_EPOCH, GroupId, Offset, ProducerId, TopicId, TopicName
+from raftlog.protocol.batches import Record, encode_batch, iterate_batches, iterate_records
+from raftlog.protocol.control_records import encode_end_marker
+from raftlog.restore.transactions import Rewind
+from raftlog.slices import at_once
+
+BATCH_BYTES: Final = 64 * 1024  # A batch is closed at this size.
+
+Copy: TypeAlias = Iterable[bytes]  # Whole batches in the order of the log. It may be read several times.
+_Key: TypeAlias = tuple[type, Key]  # Keys are tuples, so those of different kinds can be equal.
+
+
+@dataclass(frozen=True, slots=True, order=True)
+class MovedBack:
+    """A group that continues at `offset` and not at `former_offset`. If `offset` is None, it has no offset on the partition.
+
+    The reason is "end" if the partition ends there, and "transaction" if the records that it wrote together with its offset may be lost.
+    """
+
+    group: GroupId
+    topic: TopicName
+    partition: int
+    former_offset: Offset
+    offset: Offset | None
+    reason: Literal["end", "transaction"]
+
+
+class RestoredGroups(NamedTuple):
+    """`offsets` and `share_states` have the batches of each partition of the two topics. They get their offsets when they are appended."""
+
+    offsets: list[list[bytes]]
+    share_states: list[list[bytes]]
+    group_count: int
+    moved_back: list[MovedBack]
+    rewinds: Mapping[ProducerId, Rewind]  # Those that could be applied.
+
+
+def restore_groups(
+    offsets: Sequence[Copy], share_states: Sequence[Copy], ends: Mapping[RemoteName, Offset], rewinds: Mapping[ProducerId, Rewind], *, now_ms: int
+) -> RestoredGroups:
+    """Take one copy for each partition of the two topics, and the ends of the restored partitions. Raises CorruptMessage, InvalidRecord."""
+    archived = {key: value for copy in offsets for key, value in _newest(copy).items()}
+    kept, rewinds = _rewound(offsets, archived, rewinds)
+    by_name = {(name.topic, name.partition): end_offset for name, end_offset in ends.items()}
+    values: dict[_Key, Struct] = {}
+    moved: list[MovedBack] = []
+    for (kind, key), value in archived.items():
+        if isinstance(key, OffsetKey) and isinstance(value, OffsetValue):
+            if (end_offset := by_name.get((key.topic, key.partition))) is None:
+                continue
+            earlier = kept.get((kind, key))
+            restored = _offset(earlier, end_offset, now_ms=now_ms) if isinstance(earlier, OffsetValue) else None
+            if restored is not None:
+                values[kind, key] = restored
+            if restored is None or restored.offset < value.offset:
+                offset = None if restored is None else restored.offset
+                moved.append(MovedBack(*key, value.offset, offset, "end" if offset == end_offset else "transaction"))
+        elif isinstance(value, GroupValue):
+            values[kind, key] = GroupValue(value.protocol_type, value.generation + 1, None, None, now_ms, ())
+        elif not isinstance(key, ByMember | RegexKey):
+            values[kind, key] = value
+    snapshots = _share_snapshots(share_states, values, ends, moved, now_ms=now_ms)
+    _note_share_states(values, snapshots, {name.topic_id: name.topic for name in ends})
+    group_records = ((key.group_id, codec.encode(CoordinatorRecord(key, value))) for (_, key), value in values.items())
+    share_records = ((str(key), share.encode(share.StateRecord(key, value))) for key, value in snapshots.items())
+    return RestoredGroups(
+        _logs(group_records, len(offsets), now_ms=now_ms),
+        _logs(share_records, len(share_states), now_ms=now_ms),
+        len({key.group_id for _, key in values}),
+        sorted(moved),
+        rewinds,
+    )
+
+
+def _newest(copy: Copy) -> dict[_Key, Struct]:
+    """Return what a log adds up to, without its open transactions."""
+    newest = NewestRecords()
+    for part in copy:
+        at_once(newest.read(part))
+    at_once(newest.finish())
+    records = (codec.decode(record.key, record.value) for record in newest.survivors())
+    values = {(type(record.key), record.key): record.value for record in records if record is not None}  # An offset has two kinds of keys.
+    return {key: value for key, value in values.items() if value is not None}
+
+
+def _rewound(
+    copies: Sequence[Copy], archived: dict[_Key, Struct], rewinds: Mapping[ProducerId, Rewind]
+) -> tuple[dict[_Key, Struct], Mapping[ProducerId, Rewind]]:
+    """Return the values without the commits of `rewinds`, and the rewinds that were applied.
+
+    A producer is left as it is if compaction may have removed an offset that its group would have to go back to.
+    """
+    while rewinds:
+        kept: dict[_Key, Struct] = {}
+        impossible: set[ProducerId] = set()
+        for copy in copies:
+            aborted: set[ProducerId] = set()
+            values = _newest(_aborting(copy, rewinds, aborted))
+            if aborted and _has_gaps(copy) and not _newest(copy).keys() <= values.keys():
+                impossible |= aborted
+            kept |= values
+        if not impossible:
+            return kept, rewinds
+        rewinds = {producer_id: rewind for producer_id, rewind in rewinds.items() if producer_id not in impossible}
+    return archived, rewinds
+
+
+def _aborting(copy: Copy, rewinds: Mapping[ProducerId, Rewind], aborted: set[ProducerId]) -> Iterator[bytes]:
+    """Yield a log in which the markers of `rewinds` abort their transactions. Their producers are added to `aborted`."""
+    for part in copy:
+        batches: list[bytes | memoryview] = []
+        for header, batch in iterate_batches(part):
+            rewind = rewinds.get(header.producer_id) if header.is_control else None
+            if rewind is not None and (header.producer_epoch, header.max_timestamp_ms) >= rewind:
+                aborted.add(header.producer_id)
+                batches.append(encode_end_marker(header.producer_id, header.producer_epoch, committed=False, coordinator_epoch=0, timestamp_ms=0))
+            else:
+                batches.append(batch)
+        yield b"".join(batches)
+
+
+def _has_gaps(copy: Copy) -> bool:
+    count = 0
+    for part in copy:
+        for header, _ in iterate_batches(part):
+            count += header.record_count
+            if count != header.end_offset:
+                return True
+    return False
+
+
+def _offset(value: OffsetValue, end_offset: Offset, *, now_ms: int) -> OffsetValue:
+    """Return a committed offset whose retention begins now. If it is moved, it has no leader epoch: that belonged to a lost record."""
+    if value.expire_timestamp_ms != NO_TIMESTAMP_MS:
+        value = replace(value, expire_timestamp_ms=min(value.expire_timestamp_ms - value.commit_timestamp_ms + now_ms, 2**63 - 1))
+    if value.offset > end_offset:
+        value = replace(value, offset=end_offset, leader_epoch=NO_LEADER_EPOCH)
+    return replace(value, commit_timestamp_ms=now_ms)
+
+
+def _share_snapshots(
+    copies: Sequence[Copy], values: Mapping[_Key, Struct], ends: Mapping[RemoteName, Offset], moved: list[MovedBack], *, now_ms: int
+) -> dict[share.SharePartition, share.Snapshot]:
+    """Return the state of each share partition, cut at the partition's end. Those whose start was moved are added to `moved`."""
+    shard = ShareShard()
+    for record in (record for copy in copies for part in copy for _, batch in iterate_batches(part) for record in iterate_records(batch)):
+        if (decoded := share.decode(record.key or b"", record.value)) is not None:
+            shard.replay(decoded, record.offset)
+    names = {(name.topic_id, name.partition): name for name in ends}
+    other_groups = {key.group_id for _, key in values} - {key.group_id for kind, key in values if kind is ShareGroupKey}
+    snapshots = {}
+    for key, state in shard.states.items():
+        name, known = names.get((key.topic_id, key.partition)), values.get((ShareStatesKey, ShareStatesKey(key.group_id)))
+        if name is None or key.group_id in other_groups or (isinstance(known, ShareStates) and key.topic_id in known.deleting):
+            continue
+        end_offset = ends[name]
+        if state.start_offset > end_offset:
+            moved.append(MovedBack(key.group_id, name.topic, name.partition, state.start_offset, end_offset, "end"))
+        batches = [one._replace(last_offset=min(one.last_offset, end_offset - 1)) for one in state.combine() if one.first_offset < end_offset]
+        finished_count = sum(one.last_offset - one.first_offset + 1 for one in batches if one.delivery_state in FINISHED)
+        snapshots[key] = share.Snapshot(
+            snapshot_epoch=0,
+            state_epoch=state.state_epoch,
+            leader_epoch=state.leader_epoch,
+            start_offset=min(state.start_offset, end_offset),
+            delivery_complete_count=share.NO_COUNT if state.start_offset == share.NO_OFFSET else finished_count,
+            create_timestamp_ms=state.created_ms,
+            write_timestamp_ms=now_ms,
+            batches=tuple(batches),
+        )
+    return snapshots
+
+
+def _note_share_states(values: dict[_Key, Struct], snapshots: Mapping[share.SharePartition, share.Snapshot], names: Mapping[TopicId, str]) -> None:
+    """Make each share group know exactly the states that are restored. The two topics were copied at different times."""
+    states: dict[GroupId, dict[TopicId, set[int]]] = {key.group_id: {} for kind, key in values if kind is ShareGroupKey}
+    for key, snapshot in snapshots.items():
+        states.setdefault(key.group_id, {}).setdefault(key.topic_id, set()).add(key.partition)
+        group = values.get((ShareGroupKey, ShareGroupKey(key.group_id)))
+        if not isinstance(group, ShareGroupValue) or group.epoch < snapshot.state_epoch:  # A lower epoch could not change the state.
+            values[ShareGroupKey, ShareGroupKey(key.group_id)] = ShareGroupValue(snapshot.state_epoch)
+    for group_id, topics in states.items():
+        initialized = {topic_id: TopicStates(names[topic_id], frozenset(numbers)) for topic_id, numbers in topics.items()}
+        values[ShareStatesKey, ShareStatesKey(group_id)] = ShareStates(initialized=initialized)
+
+
+def _logs(records: Iterable[tuple[str, KeyValue]], partition_count: int, *, now_ms: int) -> list[list[bytes]]:
+    """Return the batches of each partition. Each record comes with the text that chooses its partition."""
+    logs: list[list[list[Record]]] = [[] for _ in range(partition_count)]
+    room_bytes = [0] * partition_count
+    for text, (key, value) in records:
+        number = partition_of(text, partition_count)
+        if room_bytes[number] <= 0:
+            logs[number].append([])
+            room_bytes[number] = BATCH_BYTES
+        logs[number][-1].append(Record(0, now_ms, key, value))
+        room_bytes[number] -= len(key) + len(value or b"")
+    return [[encode_batch(batch) for batch in log] for log in logs]

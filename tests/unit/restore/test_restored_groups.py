@@ -1,0 +1,135 @@
+"""The fresh logs of groups and share groups, as a coordinator loads them."""
+
+from __future__ import annotations
+
+from uuid import UUID
+
+from raftlog.core.coordinators.groups import codec
+from raftlog.core.coordinators.groups.classic.records import GroupKey, GroupValue, MemberValue
+from raftlog.core.coordinators.groups.consumer import records as consumer
+from raftlog.core.coordinators.groups.records import CoordinatorRecord, OffsetKey, OffsetValue
+from raftlog.core.coordinators.groups.shard import GroupShard
+from raftlog.core.coordinators.groups.share import records as share_group
+from raftlog.core.coordinators.groups.streams import records as streams
+from raftlog.core.coordinators.share import records as share
+from raftlog.core.coordinators.share.batches import StateBatch
+from raftlog.core.tiering.segments import RemoteName
+from raftlog.protocol.batches import Record, decode_records, encode_batch
+from raftlog.protocol.control_records import encode_end_marker
+from raftlog.restore.groups import MovedBack, RestoredGroups, restore_groups
+from raftlog.restore.transactions import Rewind
+
+NOW_MS = 10**12
+ORDERS, GONE = UUID(int=7), UUID(int=8)
+ENDS = {RemoteName("orders", ORDERS, number): 100 for number in range(2)}
+
+
+def batch(key, value, producer_id: int = -1) -> bytes:
+    encoded = share.encode(share.StateRecord(key, value)) if isinstance(key, share.SharePartition) else codec.encode(CoordinatorRecord(key, value))
+    return encode_batch([Record(0, 0, *encoded)], producer_id=producer_id, transactional=producer_id >= 0)
+
+
+def commit(offset: int, group: str = "g", *, topic: str = "orders", partition: int = 0, producer_id: int = -1) -> bytes:
+    return batch(OffsetKey(group, topic, partition), OffsetValue(offset, 3, "note", 5), producer_id)
+
+
+def marker(producer_id: int, *, committed: bool = True, time_ms: int = 0) -> bytes:
+    return encode_end_marker(producer_id, 0, committed=committed, coordinator_epoch=0, timestamp_ms=time_ms)
+
+
+def log(*batches: bytes, start_offset: int = 0) -> list[bytes]:
+    return [offset.to_bytes(8) + one[8:] for offset, one in enumerate(batches, start_offset)]
+
+
+def loaded(groups: RestoredGroups) -> GroupShard:
+    shard = GroupShard()
+    for offset, record in enumerate(decode_records(b"".join(groups.offsets[0]))):
+        shard.replay(codec.decode(record.key, record.value), offset)
+    return shard
+
+
+def test_groups_keep_their_types_and_offsets_and_lose_their_members() -> None:
+    member = MemberValue("m", None, "client", "host", 1, 1, b"", b"")
+    copy = log(
+        batch(GroupKey("classic"), GroupValue("consumer", 4, "range", "m", 5, (member,))),
+        batch(consumer.MemberMetadataKey("consumer", "m"), consumer.MemberMetadata()),
+        batch(consumer.ConsumerGroupKey("consumer"), consumer.ConsumerGroupValue(9)),
+        batch(consumer.TargetEpochKey("consumer"), consumer.TargetEpochValue(9)),
+        batch(streams.MemberMetadataKey("streams", "m"), streams.MemberMetadata()),
+        batch(streams.StreamsGroupKey("streams"), streams.StreamsGroupValue(epoch=2)),
+        *(commit(10, group) for group in ("classic", "consumer", "streams", "deleted")),
+        batch(OffsetKey("deleted", "orders", 0), None),
+    )
+    groups = restore_groups([copy], [], ENDS, {}, now_ms=NOW_MS)
+    shard = loaded(groups)
+    assert (groups.group_count, groups.moved_back) == (3, [])
+    assert {name: (group.TYPE, group.is_empty) for name, group in shard.groups.items()} == {
+        name: (name, True) for name in ("classic", "consumer", "streams")
+    }
+    for name, group in shard.groups.items():
+        assert shard.offsets.of_group(name) == {("orders", 0): OffsetValue(10, 3, "note", NOW_MS)}
+        assert group.offset_expiry_base_ms(NOW_MS) == NOW_MS
+
+
+def test_no_offset_is_past_the_end_or_on_a_missing_partition() -> None:
+    copy = log(commit(101), commit(100, partition=1), commit(5, partition=2), commit(5, topic="gone"))
+    groups = restore_groups([copy], [], ENDS, {}, now_ms=NOW_MS)
+    assert loaded(groups).offsets.of_group("g") == {
+        ("orders", 0): OffsetValue(100, -1, "note", NOW_MS),
+        ("orders", 1): OffsetValue(100, 3, "note", NOW_MS),
+    }
+    assert groups.moved_back == [MovedBack("g", "orders", 0, 101, 100, "end")]
+
+
+def test_a_retention_that_the_client_chose_begins_again() -> None:
+    copy = log(batch(OffsetKey("g", "orders", 0), OffsetValue(1, -1, "", 5, 1005)))
+    assert loaded(restore_groups([copy], [], ENDS, {}, now_ms=NOW_MS)).offsets.of_group("g")["orders", 0].expire_timestamp_ms == NOW_MS + 1000
+
+
+def test_only_committed_transactions_count() -> None:
+    copy = log(commit(1, producer_id=1), marker(1), commit(2, producer_id=1), marker(1, committed=False), commit(3, producer_id=1))
+    assert loaded(restore_groups([copy], [], ENDS, {}, now_ms=NOW_MS)).offsets.of_group("g")["orders", 0].offset == 1
+
+
+def test_a_group_goes_back_before_lost_transactions_unless_compaction_may_have_removed_that_offset() -> None:
+    first, second = (commit(1, producer_id=1), marker(1, time_ms=10)), (commit(2, producer_id=1), marker(1, time_ms=20))
+    rewinds = {1: Rewind(0, 15)}
+    groups = restore_groups([log(*first, *second, start_offset=50)], [], ENDS, rewinds, now_ms=NOW_MS)
+    assert (groups.moved_back, groups.rewinds) == ([MovedBack("g", "orders", 0, 2, 1, "transaction")], rewinds)
+    groups = restore_groups([log(*second)], [], ENDS, rewinds, now_ms=NOW_MS)
+    assert groups.moved_back == [MovedBack("g", "orders", 0, 2, None, "transaction")]
+    groups = restore_groups([log(*second, start_offset=2)], [], ENDS, rewinds, now_ms=NOW_MS)
+    assert (groups.moved_back, groups.rewinds) == ([], {})
+
+
+def test_groups_are_in_the_partitions_of_their_coordinators() -> None:
+    groups = restore_groups([[], log(commit(1, "a")), log(commit(1, "b"))], [], ENDS, {}, now_ms=NOW_MS)
+    assert [len(batches) for batches in groups.offsets] == [0, 1, 1]
+
+
+def snapshot(start_offset: int, *batches: StateBatch) -> share.Snapshot:
+    return share.Snapshot(
+        snapshot_epoch=3, state_epoch=6, leader_epoch=2, start_offset=start_offset, create_timestamp_ms=1, write_timestamp_ms=1, batches=batches
+    )
+
+
+def test_share_groups_keep_what_they_finished_below_the_end() -> None:
+    first, second = (share.SharePartition("s", ORDERS, number) for number in range(2))
+    update = share.Update(snapshot_epoch=3, leader_epoch=2, start_offset=80, batches=(StateBatch(90, 110, 2, 1), StateBatch(120, 130, 2, 1)))
+    states = log(
+        batch(first, snapshot(70, StateBatch(75, 82, 0, 1))),
+        batch(first, update),
+        batch(second, snapshot(150, StateBatch(160, 170, 2, 1))),
+        batch(share.SharePartition("s", GONE, 0), snapshot(1)),
+    )
+    older = share_group.ShareStates(initialized={GONE: share_group.TopicStates("gone", frozenset({0}))})
+    copy = log(batch(share_group.ShareGroupKey("s"), share_group.ShareGroupValue(2)), batch(share_group.ShareStatesKey("s"), older))
+    groups = restore_groups([copy], [states], ENDS, {}, now_ms=NOW_MS)
+    found = dict(share.decode(record.key, record.value) for record in decode_records(b"".join(groups.share_states[0])))
+    assert {key: (value.start_offset, value.batches, value.delivery_complete_count) for key, value in found.items()} == {
+        first: (80, (StateBatch(80, 82, 0, 1), StateBatch(90, 99, 2, 1)), 10),
+        second: (100, (), 0),
+    }
+    assert groups.moved_back == [MovedBack("s", "orders", 1, 150, 100, "end")]
+    group = loaded(groups).groups["s"]
+    assert (group.epoch, group.states.initialized) == (6, {ORDERS: share_group.TopicStates("orders", frozenset({0, 1}))})
