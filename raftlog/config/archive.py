@@ -23,6 +23,12 @@ class ArchiveSettings(StreamsSettings):
     archive_url: str = setting("", "Where the cluster keeps its archive: a directory, or s3://BUCKET/PREFIX. Default: it has none.")
     archive_interval_ms: Long = setting(300000, "Records are in the archive within this time.", _CLUSTER_WIDE, minimum=100)
     archive_read_only: bool = setting(False, "Read the archive, but never write to it or delete from it.")
+    archive_claim: str = setting(
+        "",
+        "A request that counts once, and only if set for all brokers at run time. new: begin an empty archive. take: take it from a copy.",
+        _CLUSTER_WIDE,
+        one_of=("", "new", "take"),
+    )
     archive_cache_bytes: Long = setting(64 * 2**20, "The memory for what was read from the archive.", minimum=16 * 2**20)
     archive_exclude_topics: tuple[str, ...] = setting(
         (), "Topics whose records are not archived unless they are tiered: names or patterns like tmp-*, comma-separated.", _CLUSTER_WIDE

@@ -24,7 +24,7 @@ from raftlog.core.metadata import records as r
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.core.metadata.replay import apply_batch
 from raftlog.errors import ApiError, ConfigError, RaftlogError
-from raftlog.ids import METADATA_TOPIC
+from raftlog.ids import CLAIM_CONFIG_PREFIX, METADATA_TOPIC
 from raftlog.protocol.batches import decode_batch
 from raftlog.quorum.disk.adoption import read_log
 from raftlog.quorum.disk.journal import STATE_FILE
@@ -121,6 +121,7 @@ def from_kafka(config: Path) -> Examined:
         notes.append("as in Kafka, everybody who reaches the node has access: allow.insecure.listeners=true permits that")
         kept["allow.insecure.listeners"] = "true"
     stored = (name for key in ("", str(settings.node_id)) for name in image.configs.get((r.RESOURCE_BROKER, key), ()))
+    stored = (name for name in stored if not name.startswith(CLAIM_CONFIG_PREFIX))
     notes += _without_effect({*settings.ignored, *(name for name in stored if name not in KEYS and listener_key(name) is None)})
     if "log.dirs" not in variables:
         kept["log.dirs"] = join_list(_directories(settings))

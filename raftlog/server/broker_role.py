@@ -201,6 +201,7 @@ class BrokerRole:
             replicas=self.replicas,
             metadata=self.metadata,
             auto_topics=self.auto_topics,
+            controller=self.channel,
         )
         self._dynamic.subscribe(tiering.archive.reconfigure)
         self._dynamic.subscribe(tiering.channels.login.reconfigure)

@@ -22,7 +22,7 @@ from raftlog.core.metadata import records as r
 from raftlog.core.metadata.features import MIN_ISR_CONFIG
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.errors import ApiError, NotController
-from raftlog.ids import REMOTE_METADATA_TOPIC, TRANSACTION_STATE_TOPIC, ProducerId
+from raftlog.ids import CLAIM_CONFIG_PREFIX, REMOTE_METADATA_TOPIC, TRANSACTION_STATE_TOPIC, ProducerId
 from raftlog.testing.inspection import OwnedTransaction, transactions
 
 if TYPE_CHECKING:
@@ -98,7 +98,8 @@ def _decide(settings: Settings, image: MetadataImage) -> Decision[r.MetadataReco
     for (kind, name), values in image.configs.items():
         if kind != r.RESOURCE_TOPIC:  # The configs of topics are removed with the topics.
             first = {MIN_ISR_CONFIG: str(settings.min_insync_replicas)} if (kind, name) == (r.RESOURCE_BROKER, "") else {}
-            records += [r.ConfigRecord(resource_type=kind, resource_name=name, name=key, value=first.get(key)) for key in values]
+            keys = (key for key in values if not key.startswith(CLAIM_CONFIG_PREFIX))
+            records += [r.ConfigRecord(resource_type=kind, resource_name=name, name=key, value=first.get(key)) for key in keys]
     records += [r.RemoveAccessControlEntryRecord(id=acl_id) for acl_id in image.acls]
     for entity, quotas in image.quotas.items():
         parts = tuple(r.QuotaEntity(entity_type=kind, entity_name=name) for kind, name in entity)

@@ -3,6 +3,9 @@
 tiering.py          puts the parts together, and looks at each tiered partition regularly. Start here
 archive.py          what the parts share: the store, the claim, the catalog, the settings and the counters
 claim.py            which cluster may write to the archive
+keeper.py           one broker writes the cluster's metadata to the archive, and runs the next two
+renewals.py         claims the archive, and renews the claim
+deleted_topics.py   keeps deleted topics for a time, and then deletes their objects
 metadata_topic.py   reads and writes `__remote_log_metadata`, and keeps the catalog's snapshot
 tier.py             how far one replica is in the archive; its local retention
 uploads.py          a leader copies ranges of its log

@@ -81,6 +81,11 @@ class Archive:
             raise
         self.copies.size_bytes += found.segment.size_bytes
 
+    async def put_checked(self, key: str, content: bytes) -> None:
+        """Write a small object, and make sure that the store has it. Raises StoreError."""
+        await self.store.put(key, content)
+        await self._require_size(key, len(content))
+
     async def _require_size(self, key: str, size_bytes: int) -> None:
         if (stored_bytes := await self.store.size(key)) != size_bytes:
             raise StoreError(f"the archive has {stored_bytes} bytes of {key}, although {size_bytes} were written")

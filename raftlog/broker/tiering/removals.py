@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from itertools import islice, takewhile
+from itertools import chain, islice, takewhile
 from typing import Final
 
 from raftlog.broker.replication.replicas import ReplicaManager
@@ -22,6 +22,11 @@ from raftlog.slices import in_slices
 
 SEGMENTS_PER_STEP: Final = 100  # Their records fit one batch.
 REMOVALS_MAX: Final = 4  # Partitions at the same time.
+
+
+def some_segments(remote: RemotePartition) -> list[RemoteSegment]:
+    """Return the segments for one step of removing all of them."""
+    return list(islice(chain((segment for segment, _ in remote.unfinished.values()), remote.finished), SEGMENTS_PER_STEP))
 
 
 class Removals:
@@ -90,6 +95,11 @@ class Removals:
             await self._note(name, fresh, SegmentState.DELETE_STARTED)
         await archive.claim.confirm()
         await archive.delete_segments([key_of(name, segment) for segment in segments])
+        await self._note(name, segments, SegmentState.DELETE_FINISHED)
+
+    async def forget(self, name: RemoteName, segments: Sequence[RemoteSegment]) -> None:
+        """Take at most SEGMENTS_PER_STEP segments of a lost archive out of the catalog. Raises StoreError."""
+        await self._note(name, segments, SegmentState.DELETE_STARTED)
         await self._note(name, segments, SegmentState.DELETE_FINISHED)
 
     async def _note(self, name: RemoteName, segments: Sequence[RemoteSegment], state: SegmentState) -> None:

@@ -13,11 +13,13 @@ from typing import Final
 from raftlog.background import BackgroundTasks, lasting
 from raftlog.broker.cluster.auto_topics import AutoTopics
 from raftlog.broker.cluster.broker_channels import BrokerChannels
+from raftlog.broker.cluster.controller_channel import ControllerRequests
 from raftlog.broker.cluster.metadata import MetadataFollower
 from raftlog.broker.replication.partition import Partition
 from raftlog.broker.replication.replicas import ReplicaManager
 from raftlog.broker.tiering.archive import Archive
 from raftlog.broker.tiering.claim import Claim
+from raftlog.broker.tiering.keeper import Keeper
 from raftlog.broker.tiering.metadata_topic import MetadataTopic
 from raftlog.broker.tiering.remote_files import RemoteFiles
 from raftlog.broker.tiering.remote_logs import ArchivedLogs
@@ -55,15 +57,18 @@ class Tiering:
         replicas: ReplicaManager,
         metadata: MetadataFollower,
         auto_topics: AutoTopics,
+        controller: ControllerRequests,
     ) -> None:
         """Raises ConfigError if the store can't be opened with these settings."""
         store = open_store(settings) if environment.store is None else environment.store(settings.archive_url)
         self.channels = BrokerChannels(environment, settings, metadata, client_id=f"raftlog-archive-{settings.node_id}")
         topic = MetadataTopic(environment, self.channels, metadata, auto_topics, lambda: (logs.online or logs.directories)[0].path)
-        self.archive = Archive(environment, settings, store, Claim(store, cluster_id), topic)
+        claim = Claim(store, cluster_id, clock=environment.clock, settings=settings, metadata=metadata, is_cut_off=lambda: replicas.is_cut_off)
+        self.archive = Archive(environment, settings, store, claim, topic)
         self.files = RemoteFiles(self.archive)
         self.uploads = Uploads(self.archive, self.files)
         self.removals = Removals(self.archive, replicas)
+        self.keeper = Keeper(self.archive, self.removals, metadata, controller)
         self._replicas = replicas
         self._tiers: dict[Partition, Tier] = {}
         self._busy: set[tuple[str, Tier]] = set()
@@ -78,10 +83,12 @@ class Tiering:
 
     def start(self) -> None:
         self._background.spawn(lasting(self._run, "tiered storage"))
+        self.keeper.start(self._background)
 
     async def close(self) -> None:
         self._background.cancel()
         await self._background.wait()
+        await self.archive.claim.close()
         await self.files.cache.close()
         await self.archive.topic.close()
         await self.archive.store.close()
@@ -143,6 +150,7 @@ class Tiering:
         """Delete local segments, but not while the archive is out of reach: it may be lost."""
         archive = self.archive
         await (archive.claim.require_archive() if archive.settings.archive_read_only else archive.claim.confirm())
+        await archive.topic.sync()  # If this is a new archive, the catalog must not have the segments of the lost one.
         while self._is_hosted(tier.partition) and tier.may_trim(archive.topic.catalog, now_ms=archive.clock.trusted_wall_ms()):
             if not await tier.partition.log.drop_oldest():
                 return

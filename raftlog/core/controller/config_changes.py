@@ -14,6 +14,7 @@ from typing import Any, Final, TypeAlias
 from raftlog.config.node import key_of
 from raftlog.config.types import ConfigKey, ConfigType, SettingKey, UpdateMode, text_of
 from raftlog.errors import ApiError, InvalidConfig, InvalidRequest
+from raftlog.ids import CLAIM_CONFIG_PREFIX
 from raftlog.text.lists import join_list, split_paths
 
 Changes: TypeAlias = Mapping[str, str | None]
@@ -56,7 +57,8 @@ def changes_of(resource: Any, present: Mapping[str, str], keys: Mapping[str, Con
     Raises InvalidRequest for an unknown operation, and InvalidConfig for APPEND or SUBTRACT on a config that is not a list.
     """
     if not incremental:
-        return {**dict.fromkeys(present), **{config.name: config.value for config in resource.configs}}
+        replaced = (name for name in present if not name.startswith(CLAIM_CONFIG_PREFIX))  # Clients do not see those, so they can't repeat them.
+        return {**dict.fromkeys(replaced), **{config.name: config.value for config in resource.configs}}
     return {config.name: _changed(config, present.get(config.name), keys) for config in resource.configs}
 
 

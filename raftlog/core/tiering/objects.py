@@ -7,6 +7,7 @@ keeps its checksums there.
 
 from __future__ import annotations
 
+import re
 import struct
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
@@ -19,7 +20,7 @@ from msgspec import Struct
 from raftlog.core.log.transactions import AbortedTransaction
 from raftlog.core.tiering.segments import RemoteName, RemoteSegment
 from raftlog.environment import Buffer
-from raftlog.ids import LeaderEpoch, NodeId, Offset, format_uuid, parse_uuid
+from raftlog.ids import LeaderEpoch, NodeId, Offset, TopicId, TopicName, format_uuid, parse_uuid
 from raftlog.protocol.checksum import crc32c
 
 LOG: Final = ".log"
@@ -32,12 +33,25 @@ OFFSET_ENTRY: Final = struct.Struct(">II")  # The entries of Kafka's index files
 TIME_ENTRY: Final = struct.Struct(">qI")
 ABORTED_ENTRY: Final = struct.Struct(">hqqqq")
 
+_FOLDER: Final = re.compile(r"([^/]+)-([A-Za-z0-9_-]{22})/")
+
 _Size: TypeAlias = Annotated[int, msgspec.Meta(ge=0)]
+
+
+def topic_folder(topic: TopicName, topic_id: TopicId) -> str:
+    """Return the prefix of all objects of a topic."""
+    return f"{topic}-{format_uuid(topic_id)}/"
+
+
+def topic_of(key: str) -> tuple[TopicName, TopicId] | None:
+    """Return the topic in whose folder an object is, or None."""
+    match = _FOLDER.match(key)
+    return None if match is None else (match[1], parse_uuid(match[2]))
 
 
 def key_of(name: RemoteName, segment: RemoteSegment) -> str:
     """Return the key of a segment's objects, without their suffix."""
-    return f"{name.topic}-{format_uuid(name.topic_id)}/{name.partition}/{segment.start_offset:020d}-{format_uuid(UUID(bytes=segment.id))}"
+    return f"{topic_folder(name.topic, name.topic_id)}{name.partition}/{segment.start_offset:020d}-{format_uuid(UUID(bytes=segment.id))}"
 
 
 class Checksums(Struct, frozen=True, rename="camel"):

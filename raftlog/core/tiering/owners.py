@@ -8,19 +8,27 @@ Link 0 is never deleted. A place without it is no archive, whatever was written 
 from __future__ import annotations
 
 import re
+from collections.abc import Collection
 from typing import Final, NamedTuple
 
 from msgspec import Struct
 
+from raftlog.config.archive import CLAIM_SETTING
 from raftlog.core.metadata.entities import EMPTY
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.core.metadata.records import RESOURCE_BROKER, ConfigRecord
-from raftlog.ids import CLAIM_CONFIG_PREFIX, BrokerEpoch
+from raftlog.ids import CLAIM_CONFIG_PREFIX, REMOTE_METADATA_TOPIC, BrokerEpoch
 
 OWNERS: Final = "raftlog/owners/"
 VERSION: Final = 1
 FORMER_IDS_MAX: Final = 20
 ALL_BROKERS: Final = (RESOURCE_BROKER, "")
+NEW: Final = "new"  # The values of `archive.claim`.
+TAKE: Final = "take"
+
+_REQUEST: Final = f"run `raftlog configs set broker default {CLAIM_SETTING}="
+MISSING: Final = f"is missing or empty. Mount its drive, or check archive.url. If it is lost for good, {_REQUEST}{NEW}`"
+UNCLAIMED: Final = f"is not claimed yet. If this lasts, see the log of the broker that leads {REMOTE_METADATA_TOPIC}-0"
 
 _KEY: Final = re.compile(re.escape(OWNERS) + "([0-9]{20})")
 _TOKEN: Final = re.compile(re.escape(CLAIM_CONFIG_PREFIX) + r"([0-9]{1,19})\.([0-9]{1,19})\.([0-9a-f]+)=([0-9]{1,19})")
@@ -73,3 +81,28 @@ def tokens_of(image: MetadataImage) -> dict[Token, BrokerEpoch]:
     """Return the cluster's tokens, each with the highest broker epoch that was registered before it."""
     matches = (_TOKEN.fullmatch(f"{name}={value}") for name, value in image.configs.get(ALL_BROKERS, EMPTY).items())
     return {Token(int(match[1]), int(match[2]), match[3]): int(match[4]) for match in matches if match is not None}
+
+
+def generation_of(tokens: Collection[Token]) -> int:
+    return max((token.generation for token in tokens), default=1)
+
+
+def has_claimed(tokens: Collection[Token]) -> bool:
+    """Return True if the cluster has seen its link 0 in a store. Until then it has written nothing else there."""
+    generation = generation_of(tokens)
+    return any(token.number > 0 for token in tokens if token.generation == generation)
+
+
+def refusal(owner: Link | None, tokens: Collection[Token], cluster_id: str) -> str | None:
+    """Return why the archive is not this cluster's, as the end of a sentence about it. Return None if it is."""
+    if owner is None:
+        return MISSING if has_claimed(tokens) else UNCLAIMED
+    if cluster_id in owner.former_ids and owner.cluster_id != cluster_id:
+        return f"was taken over by a restore, as cluster {owner.cluster_id}. Move the clients there, and stop this cluster"
+    if owner.cluster_id != cluster_id:
+        return f"belongs to cluster {owner.cluster_id}. Give this cluster an empty place in archive.url"
+    if owner.token in tokens:
+        return None
+    if tokens and owner.token[:2] < min(tokens)[:2]:
+        return f"is older than the one that this cluster has used. Connect the right one, or if that is lost, {_REQUEST}{TAKE}`"
+    return f"is used by a copy of this cluster's directories. Stop one of the two clusters. If the other one is gone for good, {_REQUEST}{TAKE}`"

@@ -1,7 +1,7 @@
 """The cluster's metadata in the archive: its states below `raftlog/state/`, and the notes of deleted topics below `raftlog/deleted/`.
 
 Both have one format. The envelope's content is a zlib stream of items that each follow their length: the `Head` as MessagePack, then
-Kafka's metadata records. A note has the records of one topic. No object is ever replaced: the one with the highest stamp counts.
+Kafka's metadata records. A note has the records of one topic. The object with the highest stamp counts.
 """
 
 from __future__ import annotations

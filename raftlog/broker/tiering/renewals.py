@@ -1,0 +1,196 @@
+"""The keeper claims the archive for its cluster, and renews the claim regularly. `core/tiering/owners.py` describes the chain of links.
+
+Each renewal makes all earlier copies of the cluster's directories strangers to the archive. After a start of the whole cluster the keeper
+can't know whether it is such a copy, so it first gives a running original the time to renew.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Collection
+from contextlib import suppress
+from typing import Final
+
+from raftlog.broker.cluster.controller_channel import ControllerRequests
+from raftlog.broker.cluster.metadata import MetadataFollower
+from raftlog.broker.tiering.archive import Archive
+from raftlog.broker.tiering.claim import WAIT_PERIODS, Refused
+from raftlog.broker.tiering.removals import Removals, some_segments
+from raftlog.config.archive import CLAIM_SETTING
+from raftlog.config.node import Settings
+from raftlog.core.controller.config_changes import Operation
+from raftlog.core.metadata.entities import EMPTY
+from raftlog.core.metadata.image import MetadataImage
+from raftlog.core.metadata.records import RESOURCE_BROKER
+from raftlog.core.tiering.objects import topic_of
+from raftlog.core.tiering.owners import ALL_BROKERS, MISSING, NEW, TAKE, Link, Token, generation_of, has_claimed, link_key, tokens_of
+from raftlog.errors import ApiError, RequestTimedOut, StoreError, error_for
+from raftlog.ids import BrokerEpoch
+from raftlog.protocol.apis import ApiKey
+from raftlog.storage.archived_cluster import add_link, link_numbers, read_owner
+
+CLAIMING: Final = "claiming the archive"
+PERIOD_MS_MIN: Final = 250
+PERIOD_MS_MAX: Final = 60_000
+RETRY_MS_MAX: Final = 5000
+COMMIT_TIMEOUT_MS: Final = 10_000
+LINKS_KEPT: Final = 4  # Besides link 0. Up to twice as many exist.
+QUIET_FAILURES: Final = 2  # So many attempts in a row may fail without a report, unless the archive is refused.
+
+logger = logging.getLogger(__name__)
+
+
+def period_ms(settings: Settings) -> int:
+    """Return the time between two renewals."""
+    return max(PERIOD_MS_MIN, min(PERIOD_MS_MAX, settings.archive_interval_ms // 5))
+
+
+def _request_of(image: MetadataImage) -> str:
+    """Return the operator's request. One in a broker's file does not count, because it would stay."""
+    request: str = image.configs.get(ALL_BROKERS, EMPTY).get(CLAIM_SETTING, "")
+    return request.strip()
+
+
+def _newest_epoch(image: MetadataImage) -> BrokerEpoch:
+    return max((broker.epoch for broker in image.brokers.values()), default=0)
+
+
+class Renewals:
+    def __init__(self, archive: Archive, removals: Removals, metadata: MetadataFollower, controller: ControllerRequests) -> None:
+        self._archive = archive
+        self._removals = removals
+        self._metadata = metadata
+        self._controller = controller
+        self._pending: Token | None = None  # It is used again after a failure, so that an outage adds nothing to the metadata log.
+        self._awaited: tuple[Token, int] | None = None  # A link from before this broker's start, and when it was first seen.
+
+    async def run(self) -> None:
+        archive, failure_count = self._archive, 0
+        while True:
+            occasion, due_ms = self._occasion(), archive.clock.monotonic_ms()
+            try:
+                if archive.claim.is_keeper:
+                    due_ms += await self._step()
+                else:
+                    due_ms += min(RETRY_MS_MAX, period_ms(archive.settings) // 5)
+                archive.succeeded(CLAIMING)
+                failure_count = 0
+            except StoreError as error:
+                failure_count += 1
+                if isinstance(error, Refused) and archive.problems.get(CLAIMING) != str(error):
+                    archive.problems.pop(CLAIMING, None)  # A new reason is logged, too.
+                if isinstance(error, Refused) or failure_count > QUIET_FAILURES:
+                    archive.failed(CLAIMING, error)
+                due_ms = archive.clock.monotonic_ms() + min(RETRY_MS_MAX, 50 * 2 ** min(failure_count, 10), period_ms(archive.settings))
+            with suppress(RequestTimedOut):
+                timeout_ms = max(0, due_ms - archive.clock.monotonic_ms())
+                await self._metadata.wait_for(lambda _, seen=occasion: self._occasion() != seen, timeout_ms=timeout_ms)  # type: ignore[misc]
+
+    def _occasion(self) -> tuple[object, ...]:
+        """Return what makes the next step due at once if it changes. A broker that has registered waits for a renewal."""
+        image = self._metadata.image
+        return self._archive.claim.is_keeper, _newest_epoch(image), _request_of(image), period_ms(self._archive.settings)
+
+    async def _step(self) -> int:
+        """Add a link if the cluster may. Return the time from the start of this step to the next. Raises StoreError."""
+        archive, claim = self._archive, self._archive.claim
+        request, tokens = _request_of(self._metadata.image), tokens_of(self._metadata.image)
+        if request or not has_claimed(tokens):
+            found = await read_owner(archive.store)
+            if found is None and (request == NEW or not has_claimed(tokens)):
+                await self._begin(tokens, is_asked=request == NEW)
+                return 0
+            if found is not None and request == TAKE and found.cluster_id == claim.cluster_id and found.token not in tokens:
+                logger.warning("taking the archive from a copy of this cluster, as %s=%s asks", CLAIM_SETTING, TAKE)
+                await self._link(found, generation=max(found.generation, generation_of(tokens)) + 1, period_ms=0, obsolete=())
+                return 0
+        owner = await claim.own_link(must_be_witnessed=False)
+        if not claim.is_witnessed(owner) and (left_ms := self._wait_left_ms(owner)) > 0:
+            return left_ms
+        if request and owner.period_ms:
+            logger.warning("%s=%s is removed without an effect: this cluster has its archive", CLAIM_SETTING, request)
+        obsolete = [token.config_name for token in tokens if token[:2] < (owner.generation, owner.number - 1)]
+        period = period_ms(archive.settings)
+        await self._link(owner, generation=owner.generation, period_ms=period, obsolete=[*obsolete, CLAIM_SETTING] if request else obsolete)
+        if (owner.number + 1) % LINKS_KEPT == 0:
+            await archive.store.delete([link_key(number) for number in await link_numbers(archive.store) if 0 < number <= owner.number - LINKS_KEPT])
+        return period
+
+    def _wait_left_ms(self, owner: Link) -> int:
+        now_ms = self._archive.clock.monotonic_ms()
+        wait_ms = int(owner.period_ms * WAIT_PERIODS)
+        if self._awaited is None or self._awaited[0] != owner.token:
+            self._awaited = (owner.token, now_ms)
+            if wait_ms:
+                logger.info("uploads begin in %.0f s, unless a copy of this cluster uses the archive", wait_ms / 1000)
+        return self._awaited[1] + wait_ms - now_ms
+
+    async def _link(self, owner: Link, *, generation: int, period_ms: int, obsolete: Collection[str]) -> None:
+        """Try to add the link after `owner`. The next look at the store shows who has won."""
+        token = await self._commit(generation, owner.number + 1, obsolete)
+        await self._add(token, former_ids=owner.former_ids, period_ms=period_ms)
+
+    async def _add(self, token: Token, *, former_ids: tuple[str, ...], period_ms: int) -> None:
+        archive = self._archive
+        link = Link(
+            generation=token.generation,
+            number=token.number,
+            chance=token.chance,
+            cluster_id=archive.claim.cluster_id,
+            former_ids=former_ids,
+            written_ms=archive.clock.wall_ms(),
+            period_ms=period_ms,
+        )
+        await add_link(archive.store, link)
+
+    async def _commit(self, generation: int, number: int, obsolete: Collection[str]) -> Token:
+        """Add a token to the metadata log, and remove other configs of all brokers. Return when this broker's image shows it."""
+        if self._pending is None or self._pending[:2] != (generation, number):
+            self._pending = Token(generation, number, self._archive.random.randbytes(16).hex())
+        token = self._pending
+        changes = [{"name": token.config_name, "config_operation": Operation.SET, "value": str(_newest_epoch(self._metadata.image))}]
+        removals = [{"name": name, "config_operation": Operation.DELETE, "value": None} for name in obsolete]
+        fields = {"resources": [{"resource_type": RESOURCE_BROKER, "resource_name": "", "configs": [*changes, *removals]}], "validate_only": False}
+        try:
+            (result,) = (await self._controller.request(ApiKey.INCREMENTAL_ALTER_CONFIGS, fields, timeout_ms=COMMIT_TIMEOUT_MS)).responses
+            if result.error_code:
+                raise error_for(result.error_code)
+            await self._metadata.wait_for(lambda image: token in tokens_of(image), timeout_ms=COMMIT_TIMEOUT_MS)
+        except ApiError as error:
+            raise StoreError(f"the controller has not stored the claim: {error}") from None
+        return token
+
+    # --- The first link ---
+
+    async def _begin(self, tokens: Collection[Token], *, is_asked: bool) -> None:
+        """Begin an archive in a place that has none."""
+        archive = self._archive
+        has_segments = await self._check_place()
+        catalog = await archive.topic.sync()
+        if not has_segments and not is_asked and any(remote.finished for remote in catalog.partitions.values()):
+            raise archive.claim.refused(MISSING)  # Apache Kafka has tiered them to another place.
+        if is_asked and has_segments and has_claimed(tokens):
+            raise archive.claim.refused("has segments, but has lost its owner. Put raftlog/owners/ back, or give this cluster an empty place")
+        if is_asked and not has_segments:
+            logger.warning("beginning a new archive, as %s=%s asks: records that were only in the old one are given up", CLAIM_SETTING, NEW)
+            for name in list(catalog.partitions):
+                while segments := some_segments(archive.topic.catalog.of(name)):
+                    await self._removals.forget(name, segments)
+        generation = generation_of(tokens) + has_claimed(tokens)
+        token = await self._commit(generation, 0, [token.config_name for token in tokens if token.generation < generation])
+        if not has_claimed(tokens_of(self._metadata.image)):  # Otherwise this broker's image was out of date.
+            await self._add(token, former_ids=(), period_ms=0)
+
+    async def _check_place(self) -> bool:
+        """Return False if the place is empty, and True if it has only segments of this cluster, from Apache Kafka. Raises StoreError."""
+        archive, has_segments = self._archive, False
+        known = {name.topic_id for name in (await archive.topic.sync()).partitions}
+        async for stored in archive.store.list(""):
+            topic_id = None if (topic := topic_of(stored.key)) is None else topic[1]
+            if topic_id in known or (topic_id is not None and topic_id in self._metadata.image.topic_names):
+                has_segments = True
+            elif not stored.key.startswith((".", "lost+found/")):
+                if await read_owner(archive.store) is not None:
+                    raise StoreError("the archive was claimed a moment ago")
+                raise archive.claim.refused(f"is not empty, and is no archive of raftlog: it has {stored.key}. Give this cluster an empty place")
+        return has_segments
