@@ -37,6 +37,7 @@ class ArchiveSettings(StreamsSettings):
         604800000, "A deleted topic stays in the archive for this time. -1: for ever.", _CLUSTER_WIDE, minimum=-1
     )
 
+    log_remote_storage_enable: bool = setting(False, "New topics that are not compacted get remote.storage.enable=true.")
     log_local_retention_ms: Long = setting(
         LIKE_RETENTION,
         "A tiered segment leaves the broker's disk when its newest record has this age. -1: never. -2: as retention.ms.",
