@@ -13,6 +13,12 @@ from .completion import complete_group, complete_topic
 
 YesOption = Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")]
 ValidateOption = Annotated[bool, typer.Option("--validate-only", help="Only check whether the cluster would accept the change.")]
+ArchiveOption = Annotated[
+    str | None,
+    typer.Option(
+        "--archive", metavar="URL", help="Back up the cluster and tier its topics to a directory, or to s3://BUCKET/PREFIX. It is remembered."
+    ),
+]
 SetOption = Annotated[
     list[str] | None, typer.Option("--set", metavar="NAME=VALUE", help="Override a setting of the .properties file. Can be repeated.")
 ]

@@ -17,12 +17,14 @@ def print_prepared(node: PreparedNode, *, as_json: bool) -> None:
     from raftlog.local.machine_files import machine_directory, start_command
     from raftlog.local.prometheus import how_to_watch
 
-    if node.warning is not None:
-        print_warning(node.warning)
+    for warning in filter(None, (node.warning, node.archive_problem)):
+        print_warning(warning)
     if as_json:
         print_json({"cluster_id": node.cluster_id, "node_id": node.node_id, "config": str(node.config), "data": node.data_directory})
         return
     print_text(f"node {node.node_id} of cluster {node.cluster_id} is prepared in {node.config.parent}")
+    for note in node.archive_notes:
+        print_text(note)
     if node.further_ids:
         print_text(f"its machine has the brokers {', '.join(map(str, (node.node_id, *node.further_ids)))}")
     if node.is_first and node.other_commands:

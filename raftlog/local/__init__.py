@@ -25,4 +25,5 @@ Used by all:
   processes.py      starts and stops processes             ports.py         finds free ports
   prometheus.py     the configuration of Prometheus        grafana.py       the dashboard for Grafana
   login_files.py    client properties for a user or a token
+  archive_options.py  the settings of `--archive`; checks the store
 """

@@ -14,6 +14,7 @@ from raftlog.text.addresses import PORT_MAX
 from raftlog.text.display import counted
 from raftlog.text.shell import shell_command
 
+from .archive_options import choose_archive
 from .base_port import PORTS_PER_NODE, base_port_of, move_ports, ports_of
 from .first_start import FirstStart
 from .growth import add_nodes
@@ -55,6 +56,7 @@ class ClusterFiles(NamedTuple):
     prometheus_config: Path
     protection: Protection | None
     is_new: bool
+    notes: tuple[str, ...] = ()  # About its archive.
 
 
 def prepare_cluster(options: UpOptions, *, warn: Callable[[str], object]) -> ClusterFiles:
@@ -70,6 +72,8 @@ def prepare_cluster(options: UpOptions, *, warn: Callable[[str], object]) -> Clu
         check_existing(directory, found, nodes=nodes, host=options.host, advertise=options.advertise)
     else:
         check_not_all_vanished(directory)
+    archive = choose_archive(options.archive, options.settings, home=directory, configs=[config_of(directory, number) for number in found])
+    if not found:
         first_start.begin()
     protection = protect(directory, is_new=not found, secure=options.secure)
     former = read_last_start(directory) or (describe(directory, found, base_port_of(directory, found, expected=base_port)) if found else None)
@@ -80,6 +84,7 @@ def prepare_cluster(options: UpOptions, *, warn: Callable[[str], object]) -> Clu
     if nodes is not None and nodes > len(numbers):
         check_ports(directory, numbers)  # Before anything is added.
         numbers = add_nodes(directory, numbers, nodes - len(numbers), protection)
+    archive.write([config_of(directory, number) for number in numbers])
     if options.durable:
         make_durable(directory, numbers)
     present = describe(directory, numbers, base_port or (BASE_PORT_DEFAULT if former is None else former.base_port))
@@ -90,7 +95,7 @@ def prepare_cluster(options: UpOptions, *, warn: Callable[[str], object]) -> Clu
         check_registry(directory, numbers, options.registry_port)
     first_start.prepared()
     addresses = {number: client_address(directory, number) for number in numbers}
-    return ClusterFiles(addresses, present.metrics, watched, protection, is_new=not found)
+    return ClusterFiles(addresses, present.metrics, watched, protection, is_new=not found, notes=archive.notes)
 
 
 def check_existing(directory: Path, found: Sequence[int], *, nodes: int | None, host: str | None, advertise: str | None) -> None:

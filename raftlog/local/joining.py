@@ -20,6 +20,7 @@ from raftlog.system.files import open_file, patiently
 from raftlog.system.sockets import check_unshared
 from raftlog.text.shell import shell_command
 
+from .archive_options import OF_S3
 from .authority import Authority
 from .machine_files import IDS_PER_MACHINE, configs_in, disks_in, further_machine_in, further_settings, is_controller, machine_in, own_disks
 from .neighbours import find_neighbours, remember_node
@@ -176,7 +177,8 @@ def _copied_settings(settings: Mapping[str, str | None], overrides: Mapping[str,
     """The settings of another broker that the new node takes over. Raises ClientError if one of them is a secret."""
     copied, secret = {}, []
     for name, value in settings.items():
-        if name in NOT_COPIED or name in overrides or (is_protected and (value is None or name in OF_PROTECTION)):
+        is_of_protection = name in OF_PROTECTION or (value is None and not name.startswith(OF_S3))
+        if name in NOT_COPIED or name in overrides or (is_protected and is_of_protection):
             continue
         if value is None:
             secret.append(name)

@@ -16,6 +16,7 @@ from raftlog.client.files import replace_file
 from raftlog.ids import MACHINE_SETTING, new_kafka_id
 from raftlog.text.shell import shell_command
 
+from .archive_options import NEW_CLUSTER, URL, begin_archive, store_settings, why_unusable
 from .machine_files import (
     BROKERS_MAX,
     addresses_from,
@@ -89,6 +90,8 @@ class PreparedNode:
     protection: Protection | None
     further_ids: tuple[int, ...] = ()  # The other brokers of its machine that are in its directory.
     warning: str | None = None
+    archive_notes: tuple[str, ...] = ()
+    archive_problem: str | None = None  # Why this machine can't use the archive of its cluster at present.
 
 
 def prepare_node(
@@ -104,11 +107,12 @@ def prepare_node(
     running: Running | None = None,
     authority_key: Path | None = None,
     brokers: int = 1,
+    archive: str | None = None,
 ) -> PreparedNode:
     """Write the files of a node, its .properties file last. Without `cluster_id`, it is the first node. Raises ClientError, ConfigError.
 
     `authority_key` signs the node's certificate. The default is the key in the node's folder `security`. `brokers` is the number of brokers
-    on the machine, with this node.
+    on the machine, with this node. `archive` is a directory, or s3://BUCKET/PREFIX.
     """
     from raftlog.config.loading import load
     from raftlog.server.own_certificate import hosts_of
@@ -130,11 +134,16 @@ def prepare_node(
     clients[node_id] = listener = listener or clients.get(node_id, f"{host_of(controller or '') or '127.0.0.1'}:{CLIENT_PORT}")
     metrics = _addresses_of(voters, METRICS_PORT, brokers)
     metrics.setdefault(node_id, f"{host_of(listener)}:{METRICS_PORT}")
-    more = replication | {"metrics.listener": metrics[node_id]} | dict(overrides)
+    notes: list[str] = []
+    if archive is not None:
+        overrides = {**overrides, **store_settings(archive, overrides, tell=notes.append)}
+    more = replication | {"metrics.listener": metrics[node_id]} | ({} if archive is None else NEW_CLUSTER) | dict(overrides)
     if brokers > 1:
         host = host_of(listener)
         check_machine_options(overrides, brokers=brokers, node_id=node_id, voters=voters, host=host, is_controller=controller is not None)
         more = {MACHINE_SETTING: machine_name(host, node_id)} | more | own_disks(overrides, node_id)
+    if archive is not None and not is_joining:
+        begin_archive(more, home=directory, cluster_id=None)
     protection = _open_protection(directory, is_joining=is_joining, authority_key=authority_key) if secure else None
     if protection is not None:
         more = protection.node_settings(directory / CERTIFICATE_FILE) | more
@@ -158,6 +167,8 @@ def prepare_node(
     servers = list(clients.values()) if running is None else sorted({*running.clients, listener})
     watched = _write_for_tools(directory, protection, metadata_directory=Path(settings.metadata_directory), servers=servers, scraped=scraped)
     common = ["--cluster-id", cluster_id, "--voters", voters, *(["--secure"] if secure else [])]
+    if archive is not None:
+        common, overrides = [*common, "--archive", pairs[URL]], {name: value for name, value in overrides.items() if name != URL}
     advice = _advice(node_id, directory, clients, overrides, common=common, brokers=brokers, controller=controller, is_running=running is not None)
     for config, written in (*further.items(), (path, pairs)):
         write_properties(config, written, heading=f"Node {written['node.id']} of the raftlog cluster {cluster_id}. " + "\n".join(advice.lines))
@@ -177,6 +188,8 @@ def prepare_node(
         prometheus_config=watched,
         protection=protection,
         further_ids=tuple(further_ids(node_id, brokers) or (prepared_nodes(directory) if pairs.get(MACHINE_SETTING) else ())),
+        archive_notes=(f"archive: {pairs[URL]}", *notes) if pairs.get(URL) else (),
+        archive_problem=why_unusable(pairs, cluster_id=cluster_id) if is_joining and pairs.get(URL) else None,
     )
 
 

@@ -15,6 +15,7 @@ from typing import Final
 
 from raftlog.client.errors import ClientError
 
+from .archive_options import of_store
 from .beside import Beside
 from .cluster_files import ClusterFiles, prepare_cluster
 from .first_start import READY_S_MAX, FirstStart
@@ -90,7 +91,8 @@ def open_cluster(options: UpOptions, *, warn: Callable[[str], object] = warnings
 def _node_process(options: UpOptions, number: int, address: tuple[str, int]) -> NodeProcess:
     config = config_of(options.directory, number)
     log = config.with_name(LOG_FILE)
-    overrides = [part for name, value in options.settings.items() for part in ("--set", f"{name}={value}")]
+    stored = {} if options.archive is None else of_store(options.settings)  # Other users could read secrets among the arguments.
+    overrides = [part for name, value in options.settings.items() if name not in stored for part in ("--set", f"{name}={value}")]
     return NodeProcess(number, f"{address[0]}:{address[1]}", ["start", "-c", str(config), "--log-file", str(log), *overrides], log)
 
 
@@ -103,6 +105,8 @@ def run_cluster(cluster: OpenCluster, observer: Observer, stop: Stop) -> bool:
     watch = Watch(files.addresses, config=None if files.protection is None else files.protection.admin_config)
     has_new_nodes = not files.is_new and options.nodes is not None
     beside = Beside(options.directory, console_port=options.console_port, registry_port=options.registry_port, has_new_nodes=has_new_nodes)
+    for note in files.notes:
+        observer.event("archive", note)
     try:
         supervisor.start()
         watch.start()

@@ -38,6 +38,7 @@ class UpOptions:
     secure: bool = False
     insecure: bool = False
     durable: bool = False
+    archive: str | None = None  # A directory, or s3://BUCKET/PREFIX. With it, the `archive.s3.…` of `settings` are stored, too.
     replaced: Sequence[int] = ()  # The nodes whose data is lost, and which are prepared again.
     settings: Mapping[str, str] = field(default_factory=dict)  # They override the files of all nodes during this run.
     console_port: int | None = None  # None: no console runs.

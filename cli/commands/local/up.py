@@ -18,7 +18,7 @@ from raftlog.system.signals import STOP_SIGNALS
 
 from ...command import CommandSession, command
 from ...exits import EXIT_FAILED, EXIT_OK
-from ...options import SetOption, parse_pairs
+from ...options import ArchiveOption, SetOption, parse_pairs
 from ...terminal.background import go_to_background
 from ...terminal.output import print_text, print_warning
 from ...terminal.signals import check_interrupted
@@ -29,7 +29,9 @@ NODES_MAX: Final = 32
 
 
 def register(app: typer.Typer) -> None:
-    command(app, "up", "up", "up --secure", "up --host 0.0.0.0 --advertise kafka.example.com --secure", is_local=True)(up)
+    command(
+        app, "up", "up", "up --secure", "up --archive s3://bucket/shop", "up --host 0.0.0.0 --advertise kafka.example.com --secure", is_local=True
+    )(up)
 
 
 def up(
@@ -57,6 +59,7 @@ def up(
     durable: Annotated[
         bool, typer.Option("--durable", help="Acknowledge records only when they are on the disks, now and after each restart. Slower.")
     ] = False,
+    archive: ArchiveOption = None,
     registry: Annotated[bool, typer.Option("--registry", help="Run a schema registry as well, which only this machine reaches.")] = False,
     registry_port: Annotated[int, typer.Option("--registry-port", min=1, max=65535, help="The port of the schema registry.")] = REGISTRY_PORT_DEFAULT,
     console: Annotated[bool, typer.Option("--console/--no-console", help="Offer pages for the browser. They start when somebody opens them.")] = True,
@@ -86,6 +89,7 @@ def up(
         secure=secure,
         insecure=insecure,
         durable=durable,
+        archive=archive,
         replaced=replaced or (),
         settings=parse_pairs(overrides, "--set"),
         console_port=console_port if console else None,

@@ -8,7 +8,7 @@ from typing import Annotated
 import typer
 
 from ...command import CommandSession, command
-from ...options import SetOption, parse_pairs
+from ...options import ArchiveOption, SetOption, parse_pairs
 from ...terminal.prepared_node import print_prepared
 
 app = typer.Typer(help="Prepare the nodes of a cluster on several machines, and show the metadata quorum.", no_args_is_help=True)
@@ -39,6 +39,7 @@ def init(
         int,
         typer.Option("--brokers", min=1, help="The number of brokers on this machine. Each uses one core. No partition gets two replicas on them."),
     ] = 1,
+    archive: ArchiveOption = None,
     overrides: SetOption = None,
 ) -> None:
     """Write the configuration of one node. Run this once for each node, then start them all.
@@ -67,5 +68,6 @@ def init(
         secure=secure,
         overrides=settings,
         brokers=brokers,
+        archive=archive,
     )
     print_prepared(node, as_json=session.as_json)

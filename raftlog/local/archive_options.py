@@ -1,0 +1,158 @@
+"""Turns the option `--archive` into settings, and checks the store before a cluster first uses it. The restore shares the settings."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from raftlog.client.errors import ClientError, InvalidArgument, reason_of
+from raftlog.errors import ConfigError, StoreError
+
+from .node_files import check_path, edit_properties, found_cluster_id, log_directories, read_properties
+
+if TYPE_CHECKING:
+    from raftlog.config.node import Settings
+
+URL: Final = "archive.url"
+OF_S3: Final = "archive.s3."
+CREDENTIALS: Final = "archive.s3.credentials"
+ENVIRONMENT: Final = "environment"
+NEW_CLUSTER: Final = {"log.remote.storage.enable": "true", "log.segment.bytes": str(128 * 2**20)}
+CHECK_TIMEOUT_S: Final = 30
+ANY_NODE: Final = "node.id=0\ncontroller.quorum.voters=0@127.0.0.1:1\nlisteners=PLAINTEXT://127.0.0.1:2,CONTROLLER://127.0.0.1:1"
+OF_EXISTING: Final = (
+    "the topics are backed up as copies, and all their records stay on the disks; to tier one, run "
+    "`raftlog topics alter TOPIC --config remote.storage.enable=true --config local.retention.ms=1d`"
+)
+
+
+def absolute_url(text: str) -> str:
+    """Return the value of `archive.url` for what a person has typed. Raises ClientError."""
+    if not text.strip():
+        raise InvalidArgument("--archive needs a directory, or s3://BUCKET/PREFIX")
+    if "://" in text:
+        return text.strip().rstrip("/")
+    check_path(path := Path(os.path.abspath(os.path.expanduser(text))))
+    return str(path)
+
+
+def of_store(settings: Mapping[str, str]) -> dict[str, str]:
+    """Return those settings that say where the store is, and how to log in."""
+    return {name: value for name, value in settings.items() if name == URL or name.startswith(OF_S3)}
+
+
+def store_settings(text: str, overrides: Mapping[str, str], *, tell: Callable[[str], object]) -> dict[str, str]:
+    """Return `archive.url` and `archive.s3.…`, from `overrides` or else from AWS's variables. `tell` gets what these gave. Raises ClientError."""
+    url = absolute_url(text)
+    if absolute_url(overrides.get(URL) or url) != url:
+        raise InvalidArgument(f"--set {URL} contradicts the archive {url}")
+    given = of_store(overrides) | {URL: url}
+    return given | (_from_variables(given, tell) if url.startswith("s3://") else {})
+
+
+def _from_variables(given: Mapping[str, str], tell: Callable[[str], object]) -> dict[str, str]:
+    return {}
+
+
+def settings_of_store(pairs: Mapping[str, str]) -> Settings:
+    """Return settings with which `open_store` finds the store of these pairs. Raises ConfigError."""
+    from raftlog.config.loading import load
+
+    return load(ANY_NODE, overrides=of_store(pairs))
+
+
+def begin_archive(pairs: Mapping[str, str], *, home: Path, cluster_id: str | None) -> None:
+    """Create the directory if that is the store, and check that the cluster in `home` can have the archive. Raises ClientError.
+
+    `cluster_id` is None for a new cluster.
+    """
+    if "://" not in pairs[URL]:
+        place, real_home = Path(os.path.realpath(pairs[URL])), Path(os.path.realpath(home))
+        if place.is_relative_to(real_home) or real_home.is_relative_to(place):
+            raise InvalidArgument(
+                f"the archive {pairs[URL]} and {home} would be lost together, because one is inside the other: choose another place"
+            )
+        try:
+            place.mkdir(mode=0o700, exist_ok=True)
+        except FileNotFoundError:
+            raise ClientError(f"the archive can't be created, because {place.parent} is missing: mount its drive, or create it") from None
+        except OSError as error:
+            raise ClientError(f"the archive {pairs[URL]} can't be created: {reason_of(error)}") from None
+    if problem := why_unusable(pairs, cluster_id=cluster_id):
+        raise ClientError(problem)
+
+
+def why_unusable(pairs: Mapping[str, str], *, cluster_id: str | None) -> str | None:
+    """Return why a cluster can't use the archive from this machine, or None. `cluster_id` is None for a new cluster."""
+    import asyncio
+
+    try:
+        return asyncio.run(asyncio.wait_for(_why_unusable(settings_of_store(pairs), cluster_id), CHECK_TIMEOUT_S))
+    except TimeoutError:
+        return f"the archive {pairs[URL]} has not answered within {CHECK_TIMEOUT_S} s"
+    except ConfigError as error:
+        return str(error)
+    except StoreError as error:
+        return f"the archive can't be used: {error}"
+
+
+async def _why_unusable(settings: Settings, cluster_id: str | None) -> str | None:
+    from raftlog.storage.archived_cluster import read_owner
+    from raftlog.storage.stores.opening import open_store
+
+    store, url = open_store(settings), settings.archive_url
+    try:
+        if (owner := await read_owner(store)) is not None:
+            instead = "Give this cluster an empty place; `raftlog restore` brings the other one back"
+            return None if owner.cluster_id == cluster_id else f"{url} is the archive of another cluster ({owner.cluster_id}). {instead}"
+        if cluster_id is None:  # An existing cluster may have the segments that Apache Kafka has tiered.
+            async for stored in store.list(""):
+                if not stored.key.startswith((".", "lost+found/")):
+                    return f"{url} is not empty: it has {stored.key}. Give the archive an empty place, such as {url}/raftlog-archive"
+        key = f".check-{os.urandom(8).hex()}"
+        await store.create(key, b"check")
+        await store.delete([key])
+        return None
+    finally:
+        await store.close()
+
+
+class ArchiveChange(NamedTuple):
+    """What `raftlog up` writes into the files of all nodes about their archive, and what it says about it."""
+
+    settings: Mapping[str, str]
+    notes: tuple[str, ...]
+
+    def write(self, configs: Sequence[Path]) -> None:
+        """Raises ClientError."""
+        for config in configs if self.settings else ():
+            edit_properties(config, self.settings)
+
+
+def choose_archive(text: str | None, overrides: Mapping[str, str], *, home: Path, configs: Sequence[Path]) -> ArchiveChange:
+    """Decide about the archive of the cluster with these files, of which a new one has none. Raises ClientError.
+
+    The store is used only if the cluster has no archive yet.
+    """
+    found = [read_properties(config) for config in configs]
+    stored = next((of_store(settings) for settings in found if settings.get(URL)), None)
+    if stored is not None:
+        asked = [absolute_url(each) for each in (text, overrides.get(URL)) if each is not None]
+        if other := next((url for url in asked if not _is_same(url, stored[URL])), None):
+            instead = f"If you have moved all its objects to {other}, change {URL} in {home}/node-*/server.properties"
+            raise InvalidArgument(f"the cluster in {home} has the archive {stored[URL]}. {instead}")
+        unfinished = {} if all(settings.get(URL) for settings in found) else stored
+        return ArchiveChange({} if text is None else unfinished | of_store(overrides) | {URL: stored[URL]}, (f"archive: {stored[URL]}",))
+    if text is None:
+        return ArchiveChange({}, ())
+    notes: list[str] = []
+    pairs = store_settings(text, overrides, tell=notes.append)
+    cluster_id = next(filter(None, (found_cluster_id(place) for settings in found for place in log_directories(settings))), None)
+    begin_archive(pairs, home=home, cluster_id=cluster_id)
+    return ArchiveChange(pairs if found else pairs | NEW_CLUSTER, (f"archive: {pairs[URL]}", *notes, *([OF_EXISTING] if found else [])))
+
+
+def _is_same(url: str, stored: str) -> bool:
+    return url == absolute_url(stored) or ("://" not in url + stored and os.path.realpath(url) == os.path.realpath(stored))
