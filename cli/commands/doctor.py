@@ -41,10 +41,12 @@ def doctor(
     found = diagnose_cluster(session, ignore=ignore) if directory is None else diagnose_directory(directory, ignore=ignore)
     if session.as_json:
         skipped = [{"check": each.check, "reason": each.reason} for each in found.skipped]
-        print_json({"findings": list(map(finding_row, found)), "skipped": skipped})
+        print_json({"findings": list(map(finding_row, found)), "skipped": skipped} | ({"notes": list(found.notes)} if found.notes else {}))
     else:
         for finding in found:
             show(finding)
+        for note in found.notes:
+            print_text(note)
         levels = Counter(finding.level for finding in found)
         print_text(", ".join(counted(levels[level], level) for level in Level if levels[level]) or "nothing is wrong")
         for reason in dict.fromkeys(each.reason for each in found.skipped):

@@ -11,6 +11,7 @@ from raftlog.client.errors import InvalidArgument
 from raftlog.client.session import Session
 
 from .checks import CHECKS, examine, left_out
+from .checks.archive import archive_notes
 from .facts import Facts
 from .findings import Diagnosis, SkippedCheck
 
@@ -45,4 +46,4 @@ def check_names(given: Names, what: str) -> list[str]:
 
 def _diagnosis(facts: Facts, ignored: Sequence[str]) -> Diagnosis:
     skipped = tuple(SkippedCheck(name, reason) for name, reason in left_out(facts, ignored=ignored).items())
-    return Diagnosis(tuple(examine(facts, ignored=ignored)), skipped)
+    return Diagnosis(tuple(examine(facts, ignored=ignored)), skipped, () if "archive" in ignored else tuple(archive_notes(facts)))

@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 from raftlog.admin.acls import Acl
 from raftlog.ids import TopicPartition
+from raftlog.protocol.archive_report import ArchiveReport
 from raftlog.protocol.aside_report import AsideReport
 
 from .findings import Fix
@@ -169,6 +170,7 @@ class Facts:
     transactions: Sequence[OpenTransaction] | None = None
     damages: Sequence[Damage] | None = None
     set_aside: Sequence[SetAside] | None = None
+    archives: Mapping[int, ArchiveReport | None] | None = None  # By the brokers that answer. None for one without an archive.
     schema_acls: Sequence[Acl] | None = None  # Those that apply to the registry's topic. Empty if it is missing, or the cluster has no ACLs.
     address_damages: Sequence[Damage] = ()  # Faults in the addresses and certificates of nodes.
     unknown: dict[str, str] = field(default_factory=dict)  # Why a part is None.

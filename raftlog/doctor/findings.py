@@ -56,10 +56,14 @@ class SkippedCheck:
 
 @dataclass(frozen=True, slots=True)
 class Diagnosis:
-    """The findings, with problems first, and the checks that could not be made. Iteration, `len` and `bool` refer to the findings."""
+    """The findings, with problems first, and the checks that could not be made. Iteration, `len` and `bool` refer to the findings.
+
+    `notes` are figures that are worth knowing even if nothing is wrong, such as how much the archive lacks.
+    """
 
     findings: tuple[Finding, ...]
     skipped: tuple[SkippedCheck, ...]
+    notes: tuple[str, ...] = ()
 
     def __iter__(self) -> Iterator[Finding]:
         return iter(self.findings)

@@ -27,6 +27,7 @@ from raftlog.client.wire import WireClient
 from raftlog.errors import RaftlogError
 from raftlog.ids import GROUP_METADATA_TOPIC, MACHINE_SETTING, TRANSACTION_STATE_TOPIC, TopicPartition
 
+from .archive import archive_reports
 from .aside import set_aside_in_cluster
 from .checks.clients import OPEN_MS_MAX
 from .checks.nodes import SILENT_MS_MAX
@@ -315,6 +316,7 @@ PARTS: Final[Mapping[str, Callable[[Look], Any]]] = {
     "broker_settings": broker_settings_of,
     "topic_settings": topic_settings_of,
     "schema_acls": schema_acls_of,
+    "archives": lambda look: archive_reports(look.brokers) if look.facts.is_raftlog else {},
     "directories": log_directories_of,
     "set_aside": lambda look: set_aside_in_cluster(look.session, look.brokers, look.facts),
     "transactions": transactions_of,

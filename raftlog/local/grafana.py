@@ -58,6 +58,12 @@ PANELS: Final = (
             "aborted": f"sum(rate(kafka_server_transactions_aborted_total{RATE}))",
         },
     ),
+    Panel("What the archive lacks", "s", {"{{instance}}": "kafka_server_archive_unarchived_age_seconds"}),
+    Panel(
+        "Bytes to and from the archive",
+        "Bps",
+        {"uploaded": f"sum(rate(kafka_server_remote_copy_bytes_total{RATE}))", "read": f"sum(rate(kafka_server_remote_fetch_bytes_total{RATE}))"},
+    ),
     Panel("Connections", "short", {"{{instance}}": "kafka_server_socket_connections"}),
     Panel("Memory", "bytes", {"{{instance}}": "process_resident_memory_bytes"}),
     Panel("Processor", "percentunit", {"{{instance}}": f"rate(process_cpu_seconds_total{RATE})"}),

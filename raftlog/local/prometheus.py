@@ -52,6 +52,14 @@ groups:
         expr: kafka_log_set_aside_bytes > 0 or kafka_log_set_aside_waiting_replicas > 0
         for: 1m
         annotations: {summary: "The node at {{ $labels.instance }} has records that may be committed and that a topic lacks. Run raftlog doctor."}
+      - alert: ArchiveBehind
+        expr: kafka_server_archive_unarchived_age_seconds > kafka_server_archive_interval_seconds
+        for: 5m
+        annotations: {summary: "The archive lacks the last {{ $value }} seconds of the node at {{ $labels.instance }}. Run raftlog doctor."}
+      - alert: ArchiveFails
+        expr: kafka_server_archive_problems > 0
+        for: 5m
+        annotations: {summary: "The node at {{ $labels.instance }} can't use the archive, or a part of it. Run raftlog doctor."}
       - alert: NoActiveController
         expr: sum(kafka_controller_active_controller_count) < 1
         for: 1m

@@ -35,6 +35,7 @@ from raftlog.core.metadata.image import MetadataImage
 from raftlog.environment import Environment
 from raftlog.ids import NodeId
 from raftlog.protocol.apis import ApiKey
+from raftlog.protocol.archive_report import ArchiveReport
 from raftlog.quorum.membership.controllers import Controllers
 from raftlog.server.apis import APIS
 from raftlog.server.apis.acls import AclHandlers
@@ -66,6 +67,7 @@ from raftlog.server.dispatch.quotas import QuotaMeter
 from raftlog.server.dispatch.router import Router
 from raftlog.server.dispatch.serving import make_listeners, make_router, reachable
 from raftlog.server.features import NODE_FEATURES
+from raftlog.slices import in_slices
 from raftlog.storage.manager import LogManager
 
 if TYPE_CHECKING:
@@ -190,6 +192,12 @@ class BrokerRole:
         self._verifications = GatheredRequests(ADD_PARTITIONS_TO_TXN, environment, settings, metadata, handle=add_partitions)
         self.verifier = TransactionVerifier(settings, metadata, environment.clock, self._verifications)
 
+    async def _archive_report(self) -> ArchiveReport:
+        from raftlog.broker.tiering.report import report
+
+        assert self.tiering is not None
+        return await in_slices(report(self.tiering))
+
     def _tiering(self) -> Tiering:
         from raftlog.broker.tiering.tiering import Tiering  # A broker without an archive saves the time and the memory.
 
@@ -221,7 +229,9 @@ class BrokerRole:
             AclHandlers(settings, metadata),
             AlterConfigHandlers(self._dynamic, forwarding=forwarding, metadata=metadata, access=access),
             ClientQuotaHandlers(metadata),
-            ConfigHandlers(self._dynamic, metadata=metadata, set_aside=self.replicas.aside.report),
+            ConfigHandlers(
+                self._dynamic, metadata=metadata, set_aside=self.replicas.aside.report, archive=self._archive_report if self.tiering else None
+            ),
             ConsumerGroupHandlers(settings, coordinators=self.coordinators, metadata=metadata, access=access),
             FindCoordinatorHandler(self.coordinators, self.transactions.runtime, self.share_coordinators.runtime),
             GroupHandlers(settings, coordinators=self.coordinators, share_offsets=share_offsets),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import tempfile
 
 from manual.markdown import table
 from raftlog.local.prometheus import ALERTS
@@ -12,8 +13,8 @@ from raftlog.testing import Cluster
 
 
 def metrics() -> str:
-    """Return the metrics of a node with both roles. It also declares those that have no series yet."""
-    with Cluster(nodes=1) as cluster:
+    """Return the metrics of a node with both roles and an archive. It also declares those that have no series yet."""
+    with tempfile.TemporaryDirectory() as archive, Cluster(nodes=1, settings={"archive.url": archive}) as cluster:
         node = cluster.node(1)
         found = cluster.run(lambda: at_once(families(node)))
     rows = [

@@ -12,5 +12,6 @@ uploads.py          a leader copies ranges of its log
 removals.py         a leader applies the retention, and deletes the segments that nobody needs
 remote_logs.py      serves fetches, searches by time and new followers
 remote_files.py     the objects of remote segments, checked and cached
+report.py           the state of the archive, for the doctor and the metrics
 cache.py            a cache of limited size whose loads outlive their callers
 """

@@ -119,7 +119,8 @@ async def survey_of(cluster: Cluster) -> Survey:
 async def attention(request: Request) -> Response:
     """What `raftlog doctor` finds."""
     found = await cluster_of(request).known("findings", lambda brokers: diagnose_cluster(brokers.session), fresh_s=FINDINGS_FRESH_S)
-    return render(request, "pages/attention.html", findings=found.findings, skipped=[each.check for each in found.skipped], groups_in=groups_in)
+    skipped = [each.check for each in found.skipped]
+    return render(request, "pages/attention.html", findings=found.findings, notes=found.notes, skipped=skipped, groups_in=groups_in)
 
 
 def groups_in(finding: Finding) -> list[str]:

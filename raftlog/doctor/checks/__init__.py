@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 from ..certificates import check_certificates
 from ..facts import Facts
 from ..findings import Finding, Fix, Level
-from . import aside, clients, disks, leaderless, machines, nodes, replicas, schemas, settings
+from . import archive, aside, clients, disks, leaderless, machines, nodes, replicas, schemas, settings
 
 
 class Check(NamedTuple):
@@ -38,6 +38,7 @@ CHECKS: Final[dict[str, Check]] = {
     "missing-logs": Check(leaderless.check_missing_logs, ("brokers", "partitions", "directories")),
     "leaderless": Check(leaderless.check_leaderless, ("brokers", "partitions")),
     "set-aside": Check(aside.check_set_aside, ("set_aside",)),
+    "archive": Check(archive.check_archive, ("archives",)),
     "under-replicated": Check(replicas.check_under_replicated, ("brokers", "partitions")),
     "in-sync-minimum": Check(replicas.check_in_sync_minimum, ("partitions", "topic_settings")),
     "files": Check(check_files, ("damages",)),

@@ -22,7 +22,7 @@ SHARED_SETTINGS: Final = (
     *("offsets.topic.replication.factor", "offsets.retention.minutes", "group.max.session.timeout.ms", "group.min.session.timeout.ms"),
     *("transaction.state.log.replication.factor", "transaction.state.log.min.isr", "transaction.max.timeout.ms"),
     *("auto.leader.rebalance.enable", "replica.lag.time.max.ms", "authorizer.class.name", "allow.everyone.if.no.acl.found", "super.users"),
-    *("log.flush.interval.messages", "log.flush.interval.ms", "schema.registry.acls.enable"),
+    *("log.flush.interval.messages", "log.flush.interval.ms", "schema.registry.acls.enable", "log.remote.storage.enable"),
 )
 TOPIC_SETTINGS: Final = (
     *("cleanup.policy", "retention.ms", "retention.bytes", "segment.ms", "segment.bytes"),

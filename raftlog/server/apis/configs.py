@@ -37,9 +37,10 @@ from raftlog.extras import install_command
 from raftlog.ids import MACHINE_CONFIG_PREFIX, TopicName
 from raftlog.network.connection import RequestContext, Response
 from raftlog.network.security.certificates import check_listeners
-from raftlog.protocol import aside_report
+from raftlog.protocol import archive_report, aside_report
 from raftlog.protocol.acls import Operation, ResourceType
 from raftlog.protocol.apis import ApiKey
+from raftlog.protocol.archive_report import ArchiveReport
 from raftlog.protocol.aside_report import AsideReport
 from raftlog.protocol.messages import Fields, decode_request, decode_response, encode_request_body, encode_response
 from raftlog.server import log_levels, otlp
@@ -60,7 +61,15 @@ DONE: Final[Outcome] = (ErrorCode.none, None)
 class ConfigHandlers:
     """Describes configs. As in Kafka, a node refuses to describe the configs of another one."""
 
-    def __init__(self, dynamic: DynamicSettings, *, metadata: HasImage, set_aside: Callable[[], AsideReport] = AsideReport) -> None:
+    def __init__(
+        self,
+        dynamic: DynamicSettings,
+        *,
+        metadata: HasImage,
+        set_aside: Callable[[], AsideReport] = AsideReport,
+        archive: Callable[[], Awaitable[ArchiveReport]] | None = None,
+    ) -> None:
+        self._archive = archive
         self._dynamic = dynamic
         self._set_aside = set_aside
         self._metadata = metadata
@@ -85,16 +94,19 @@ class ConfigHandlers:
     async def describe_configs(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
         """Answer DescribeConfigs. All resources are described by the same metadata image."""
         description = _Description(self._dynamic, self._metadata.image, request)
-        results = []
+        results, archive = [], ""
         for count, resource in enumerate(request.resources, 1):
             result: dict[str, Any] = {"resource_type": resource.resource_type, "resource_name": resource.resource_name, "error_message": ""}
             try:
                 wanted = set(resource.configuration_keys or ())
                 entries = description.entries(resource.resource_type, resource.resource_name)
                 result["configs"] = [entry for entry in entries if entry["name"] in wanted] if wanted else entries
-                if aside_report.CONFIG_NAME in wanted and resource.resource_type == RESOURCE_BROKER and resource.resource_name:
-                    report = {"name": aside_report.CONFIG_NAME, "value": self._set_aside().format(), "read_only": True}
-                    result["configs"].append(report | {"config_source": ConfigSource.DEFAULT, "is_sensitive": False})
+                if resource.resource_type == RESOURCE_BROKER and resource.resource_name:
+                    if aside_report.CONFIG_NAME in wanted:
+                        result["configs"].append(_report(aside_report.CONFIG_NAME, self._set_aside().format()))
+                    if archive_report.CONFIG_NAME in wanted and self._archive is not None:
+                        archive = archive or (await self._archive()).format()  # A request may name the broker many times.
+                        result["configs"].append(_report(archive_report.CONFIG_NAME, archive))
                 if wanted and resource.resource_type == RESOURCE_BROKER:
                     result["configs"] += description.machines(wanted)
             except ApiError as error:
@@ -103,6 +115,10 @@ class ConfigHandlers:
             if count % RESOURCES_PER_TURN == 0:
                 await asyncio.sleep(0)
         return {"results": results}
+
+
+def _report(name: str, text: str) -> dict[str, Any]:
+    return {"name": name, "value": text, "read_only": True, "config_source": ConfigSource.DEFAULT, "is_sensitive": False}
 
 
 class _Description:

@@ -16,6 +16,7 @@ from raftlog.network.latencies import Latencies, Latency
 from raftlog.protocol.apis import api_name
 from raftlog.server.broker_role import BrokerRole
 from raftlog.server.controller_role import ControllerRole
+from raftlog.server.metrics.archive import archive_families
 from raftlog.server.metrics.loop_watch import BUCKETS_S, LoopWatch
 from raftlog.storage.manager import LogManager
 
@@ -158,6 +159,8 @@ def families(node: Node) -> Generator[None, None, list[Any]]:
         found += yield from _of_groups(node.broker)
         found += yield from _of_share_groups(node.broker)
         found += yield from _of_share_states(node.broker)
+        if node.broker.tiering is not None:
+            found += yield from archive_families(node.broker.tiering, topics_max=TOPICS_NAMED_MAX, other_topics=OTHER_TOPICS)
     return found
 
 

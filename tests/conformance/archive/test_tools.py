@@ -4,18 +4,26 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from pathlib import Path
+from unittest import mock
 
 import pytest
 from command_line import from_json, output
+from confluent_kafka import Producer
 
+from raftlog import Admin
 from raftlog.admin.queries.records import PartitionClient
 from raftlog.client.brokers import Brokers
 from raftlog.client.session import Session
+from raftlog.core.tiering.segments import RemoteSegment, SegmentState
 from raftlog.datadir.dump import Choice, dump
 from raftlog.doctor.diagnosis import diagnose_directory
+from raftlog.errors import CorruptMessage
 from raftlog.ids import REMOTE_METADATA_TOPIC, TopicPartition
 from raftlog.protocol.batches import Compression, Record
+from raftlog.server.metrics.families import families
+from raftlog.slices import at_once
 from raftlog.testing import Cluster
+from tests.waiting import eventually
 
 COUNT = 12
 VALUES = [b"%04d" % number * 250 for number in range(COUNT)]
@@ -89,3 +97,58 @@ def test_the_tools_know_the_archive_and_its_topic(cluster: Cluster, tmp_path: Pa
     assert values[0]["segment_id"]["partition"]["name"] == "orders"
     assert (segment.parent.parent / "raftlog-remote-segments").exists()
     assert list(diagnose_directory(segment.parent.parent, ignore=["disk-space"])) == []
+
+
+def findings_until(cluster: Cluster, *parts: str) -> str:
+    """Return the doctor's notes and findings about the archive as soon as they have all these parts."""
+
+    def texts() -> str:
+        found = admin.diagnose()
+        text = "\n".join([*found.notes, *(each.text for each in found if each.check == "archive"), "end"])
+        return text if all(part in text for part in parts) else ""
+
+    with Admin(cluster.bootstrap_servers) as admin:
+        return eventually(texts, f"the doctor to say {parts}")
+
+
+def figures(cluster: Cluster) -> dict[str, float]:
+    node = cluster.node(1)
+    return {
+        sample.name.removeprefix("kafka_server_"): sample.value for each in cluster.run(lambda: at_once(families(node))) for sample in each.samples
+    }
+
+
+def test_the_doctor_and_the_metrics_follow_an_outage(cluster: Cluster, tmp_path: Path) -> None:
+    findings_until(cluster, f"the archive {tmp_path / 'archive'} is up to date (archive.interval.ms is 0s)\nend")
+    found = figures(cluster)
+    assert found["remote_log_size_bytes"] > 1000 * COUNT and found["remote_copy_bytes_total"] >= found["remote_log_size_bytes"]
+    assert (found["remote_log_metadata_count"] >= 4, found["remote_copy_lag_segments"]) == (True, 0)
+    store = cluster.node(1).broker.tiering.archive.store
+    with mock.patch.object(store, "_root", tmp_path / "unmounted"):
+        write(cluster)
+        findings_until(cluster, "can't use the archive", "of partition orders-0\n", "while uploads are behind, the disk of broker 1 lasts for")
+        found = figures(cluster)
+        assert found["archive_unarchived_age_seconds"] > found["archive_interval_seconds"]
+        assert found["archive_problems"] and found["remote_copy_lag_segments"] >= 3 and found["remote_copy_lag_bytes"] > 9000
+    findings_until(cluster, "is up to date (archive.interval.ms is 0s)\nend")
+
+
+def test_the_doctor_names_an_open_transaction_and_a_damaged_object(cluster: Cluster, tmp_path: Path) -> None:
+    producer = Producer({"bootstrap.servers": cluster.bootstrap_servers, "transactional.id": "shop"})
+    producer.init_transactions(60)
+    producer.begin_transaction()
+    producer.produce("orders", b"open")
+    producer.flush(60)
+    first = min(tmp_path.glob("archive/orders-*/0/*.log"))
+    first.write_bytes(first.read_bytes()[:-5] + b"wrong")
+    with pytest.raises(CorruptMessage):
+        cluster.records("orders")
+    findings_until(cluster, "of partition orders-0, because of open transactions", "found a damaged object", first.name)
+    producer.abort_transaction(60)
+
+
+def test_the_doctor_names_a_segment_that_is_not_part_of_the_log(cluster: Cluster) -> None:
+    tiering = cluster.node(1).broker.tiering
+    (remote,) = tiering.archive.topic.catalog.partitions.values()
+    cluster.run(lambda: remote.add(RemoteSegment(bytes(16), 2, 5, 100, 0, 0, ((7, 2),)), SegmentState.COPY_FINISHED))
+    findings_until(cluster, "1 remote segment of partition orders-0 is not part of the log")

@@ -33,10 +33,12 @@ def cluster(raftlog_cluster_factory: Callable[..., Cluster], tmp_path: Path) -> 
     protection = Protection(tmp_path / "security")
     config = protection.write_prometheus_files([address])
     config.write_text(config.read_text().replace("15s", "200ms"))
+    (tmp_path / "archive").mkdir()
     protection.issue(tmp_path / "node.pem", ())
     protected = protection.node_settings(tmp_path / "node.pem")
     settings = {
         "metrics.listener": address,
+        "archive.url": str(tmp_path / "archive"),
         "listener.security.protocol.map": "METRICS:SASL_SSL",
         **{name: protected[name] for name in METRICS_SETTINGS},
     }

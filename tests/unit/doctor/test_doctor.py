@@ -13,6 +13,7 @@ from raftlog_cli.main import make_app
 
 from raftlog.admin.acls import Acl
 from raftlog.doctor.checks import CHECKS, examine, left_out
+from raftlog.doctor.checks.archive import archive_notes
 from raftlog.doctor.checks.disks import seconds_until_full
 from raftlog.doctor.facts import (
     Broker,
@@ -32,6 +33,7 @@ from raftlog.doctor.facts import (
 from raftlog.doctor.findings import Level, listed
 from raftlog.doctor.gathering import read_quorum
 from raftlog.ids import TopicPartition
+from raftlog.protocol.archive_report import ArchiveReport, Filling, Late, Problem, Stray
 from raftlog.protocol.aside_report import AsideReport, Kept, Waiting
 
 GIB = 1 << 30
@@ -98,6 +100,34 @@ WRONG: dict[str, tuple[dict[str, Any], list[str]]] = {
             "broker 3 (10.0.0.1:9093) is down",
             "broker 5 has replicas, but is not registered",
             "broker 4 (10.0.0.1:9094) is down, and has no partitions",
+        ],
+    ),
+    "archive": (
+        {
+            "archives": {
+                1: ArchiveReport(
+                    url="s3://b/shop",
+                    interval_ms=300_000,
+                    state_behind_ms=400_000,
+                    late=(Late("orders-0", 900_000), Late("orders-3", 600_000, is_held=True)),
+                    problems=(Problem("outage", "uploading", "it is down"), Problem("damage", "reading a/0/b", "a bit is wrong")),
+                    strays=(Stray("orders-0", 2, "a/0/c.log"),),
+                    filling=(Filling("/srv", GIB / HOUR_S),),
+                ),
+                2: ArchiveReport(url="s3://b/other", interval_ms=300_000, is_read_only=True, problems=(Problem("new", "reading", "it is down"),)),
+                3: None,
+            }
+        },
+        [
+            "archive.url is s3://b/shop on broker 1; s3://b/other on broker 2; not set on broker 3",
+            "brokers 1 and 2 can't use the archive: uploading failed: it is down",
+            "broker 1 found a damaged object in the archive: reading a/0/b failed: a bit is wrong",
+            "broker 2 only reads the archive: archive.read.only is true",
+            "the archive lacks the last 15m 0s of partition orders-0",
+            "the archive lacks the last 10m 0s of partition orders-3, because of open transactions",
+            "the archive lacks the changes of topics, configs, ACLs and users of the last 6m 40s",
+            "while uploads are behind, the disk of broker 1 lasts for 2d 12h",
+            "2 remote segments of partition orders-0 are not part of the log, such as a/0/c.log",
         ],
     ),
     "set-aside": (
@@ -329,6 +359,28 @@ def test_no_advice_starts_one_broker_of_a_machine(name: str) -> None:
     facts = changed(**WRONG[name][0], machines={node: f"m{node}" for node in (1, 2, 3, 4)})
     fixes = [fix for finding in examine(facts, ignored=CHECKS.keys() - {name}) for fix in finding.fixes]
     assert fixes and all(fix.command.startswith("raftlog start -c DIR") and "container" in str(fix) for fix in fixes)
+
+
+def test_the_archive_is_mentioned_only_if_there_is_one_or_must_be() -> None:
+    without, tiered = dict.fromkeys((1, 2, 3)), {"orders": topic(remote_storage_enable="true")}
+    assert (examine(changed(archives=without)), list(archive_notes(changed(archives=without)))) == ([], [])
+    assert examine(changed(archives={}, topic_settings=tiered, is_raftlog=False)) == []
+    (finding,) = examine(changed(archives=without, topic_settings=tiered))
+    assert finding.text == "archive.url is not set on brokers 1, 2 and 3, but topic orders is tiered"
+    facts = changed(archives={node: ArchiveReport(url="/a", interval_ms=300_000, unarchived_ms=node * 21_000) for node in (1, 2)})
+    assert examine(facts) == []
+    assert list(archive_notes(facts)) == ["the archive /a lacks at most the last 42s, not counting broker 3 (archive.interval.ms is 5m 0s)"]
+
+
+def test_the_report_on_the_archive_fits_a_string_of_the_protocol() -> None:
+    text = ArchiveReport(url="\0" * 9000, interval_ms=1, problems=(Problem("outage", "w" * 300, "\0" * 9000),) * 100).format()
+    assert len(text.encode()) < 2**15 and ArchiveReport.parse(text).problems
+
+
+def test_a_tiered_topic_on_a_full_disk_need_not_lose_records() -> None:
+    full = [Directory(1, "10.0.0.1", "/srv", None, 100 * GIB, GIB, largest="orders")]
+    (finding,) = examine(changed(directories=full, topic_settings={"orders": topic(remote_storage_enable="true")}))
+    assert [fix.command for fix in finding.fixes[1:]] == ["raftlog topics alter orders --config local.retention.ms=3600000"]
 
 
 def test_every_check_has_a_case() -> None:

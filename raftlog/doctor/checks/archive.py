@@ -1,0 +1,172 @@
+"""PURE checks of the archive: what a restore would lack, what fails, and for how long the disks last meanwhile."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator, Mapping
+from typing import Final, NamedTuple, TypeAlias
+
+from raftlog.ids import REMOTE_METADATA_TOPIC
+from raftlog.protocol.archive_report import CLAIM, DAMAGE, OUTAGE, PARTITION, TOPIC, ArchiveReport, Problem
+from raftlog.text.display import counted, duration_text, size_text
+
+from ..facts import Facts
+from ..findings import Finding, Fix, Level, listed, some, verb
+from .disks import HORIZONS_S, disks_of
+
+Reports: TypeAlias = Mapping[int, ArchiveReport]
+
+MANUAL: Final = Fix("raftlog docs archive", "has the details")
+
+
+class _Advice(NamedTuple):
+    what: str
+    meaning: str
+
+
+ADVICE: Final = {
+    OUTAGE: _Advice(
+        "can't use the archive",
+        "Writes and reads of local records continue, and nothing leaves the disks. Older records can't be read. "
+        "Check the store or the mount, the network and the credentials; uploads catch up by themselves.",
+    ),
+    CLAIM: _Advice(
+        "can't claim the archive",
+        "Nothing is uploaded or deleted meanwhile. Either the store is down, or a restore or a copy of this cluster's directories has the "
+        "archive. In that case, stop the cluster that should not use it.",
+    ),
+    DAMAGE: _Advice(
+        "found a damaged object in the archive",
+        "Consumers get an error for its records. Put back a whole version of the object, or let them continue after its offsets. "
+        "The broker reports this until it is restarted.",
+    ),
+    PARTITION: _Advice("can't use the archive for a partition", "The other partitions continue."),
+    TOPIC: _Advice(
+        f"can't use {REMOTE_METADATA_TOPIC}",
+        "Nothing is uploaded or deleted meanwhile. The topic needs a leader and two replicas in sync.",
+    ),
+}
+
+
+def check_archive(facts: Facts) -> Iterator[Finding]:
+    """Brokers that disagree about the archive or can't use it, and records that wait for too long."""
+    reports = _reports(facts)
+    yield from _different(facts, reports)
+    yield from _problems(reports)
+    if rehearsing := [node for node, report in reports.items() if report.is_read_only]:
+        yield Finding(
+            Level.WARNING,
+            f"{listed(rehearsing, 'broker')} only {verb(len(rehearsing), 'reads', 'read')} the archive: archive.read.only is true",
+            "This is for rehearsing a restore. New records are not archived, and old ones vanish when the archive's owner deletes them.",
+            (MANUAL,),
+            _subjects(rehearsing),
+        )
+    writing = {node: report for node, report in reports.items() if not report.is_read_only}
+    yield from _late(writing)
+    yield from _filling(facts, writing)
+    yield from _strays(reports)
+
+
+def archive_notes(facts: Facts) -> Iterator[str]:
+    """Yield the present figure of what could be lost."""
+    if writing := [report for report in _reports(facts).values() if not report.is_read_only]:
+        behind_ms = max(max(report.unarchived_ms, report.state_behind_ms) for report in writing)
+        lacks = f"lacks at most the last {_time_text(max(behind_ms, 1000))}" if behind_ms else "is up to date"
+        unknown = sorted(facts.live - (facts.archives or {}).keys())
+        but = f", not counting {listed(unknown, 'broker')}" if unknown else ""
+        yield f"the archive {writing[0].url} {lacks}{but} (archive.interval.ms is {_time_text(writing[0].interval_ms)})"
+
+
+def _reports(facts: Facts) -> Reports:
+    return {node: report for node, report in sorted((facts.archives or {}).items()) if report is not None}
+
+
+def _different(facts: Facts, reports: Reports) -> Iterator[Finding]:
+    urls: dict[str, list[int]] = defaultdict(list)
+    for node in sorted(facts.archives or ()):
+        urls[reports[node].url if node in reports else "not set"].append(node)
+    tiered = sorted(filter(facts.is_tiered, facts.topic_settings or ())) if facts.is_raftlog and urls and not reports else []
+    if len(urls) > 1 or tiered:
+        places = "; ".join(f"{url} on {listed(nodes, 'broker')}" for url, nodes in urls.items())
+        is_everywhere = len(reports) == len(facts.archives or ())
+        yield Finding(
+            Level.WARNING if is_everywhere else Level.PROBLEM,
+            f"archive.url is {places}" + (f", but {some(tiered, 'topic')} {verb(len(tiered), 'is', 'are')} tiered" if tiered else ""),
+            "All brokers need the same archive, and a release that knows it. Otherwise the partitions that one of them leads are not archived, "
+            "and their older records can't be read. Correct the files of the brokers, and restart them."
+            + (" Different mount points of one drive do no harm." if is_everywhere else ""),
+            (MANUAL,),
+            _subjects(sorted(facts.archives or ())),
+            is_cause=True,
+        )
+
+
+def _problems(reports: Reports) -> Iterator[Finding]:
+    """Yield one finding for each kind of problem, or for each damaged object or partition. Brokers mostly have the same ones."""
+    found: dict[tuple[str, str], dict[int, Problem]] = defaultdict(dict)
+    for node, report in reports.items():
+        for problem in report.problems:
+            kind = problem.kind if problem.kind in ADVICE else OUTAGE
+            found[kind, problem.work if kind in (DAMAGE, PARTITION) else ""].setdefault(node, problem)
+    for (kind, _), problems in found.items():
+        first = next(iter(problems.values()))
+        text = f"{listed(problems, 'broker')} {ADVICE[kind].what}: {first.work} failed: {first.error}"
+        yield Finding(Level.PROBLEM, text, ADVICE[kind].meaning, (MANUAL,), _subjects(list(problems)), is_cause=True)
+
+
+def _late(reports: Reports) -> Iterator[Finding]:
+    interval = _time_text(min((report.interval_ms for report in reports.values()), default=0))
+    late = sorted((each for report in reports.values() for each in report.late), key=lambda each: -each.unarchived_ms)
+    for is_held in (False, True):
+        if not (chosen := [each for each in late if each.is_held == is_held]):
+            continue
+        names = [each.partition for each in chosen]
+        text = f"the archive lacks the last {_time_text(chosen[0].unarchived_ms)} of {listed(names, 'partition')}"
+        meaning = f"These records are lost if all machines are. They should be archived within {interval} (archive.interval.ms)."
+        if is_held:
+            fixes = (Fix("raftlog transactions list", "shows the open ones"), Fix("raftlog transactions find-hanging", "finds those that never end"))
+            yield Finding(
+                Level.WARNING, f"{text}, because of open transactions", f"{meaning} They wait until the transactions end.", fixes, tuple(names)
+            )
+        else:
+            causes = "The store is down or too slow, or remote.log.manager.copy.max.bytes.per.second or a topic's remote.copy.lag.ms delays them."
+            yield Finding(Level.WARNING, text, f"{meaning} {causes}", (MANUAL,), tuple(names))
+    if behind_ms := max((report.state_behind_ms for report in reports.values() if report.state_behind_ms > report.interval_ms), default=0):
+        text = f"the archive lacks the changes of topics, configs, ACLs and users of the last {_time_text(behind_ms)}"
+        yield Finding(Level.WARNING, text, "A restore would not have them.", (MANUAL,))
+
+
+def _filling(facts: Facts, reports: Reports) -> Iterator[Finding]:
+    paces = {(node, each.path): each.bytes_per_s for node, report in reports.items() for each in report.filling}
+    for disk in disks_of(facts.directories or ()):
+        if (pace := sum(paces.get((directory.broker, directory.path), 0) for directory in disk)) > 0:
+            nodes, free = list(dict.fromkeys(directory.broker for directory in disk)), min(directory.free_bytes or 0 for directory in disk)
+            yield Finding(
+                Level.PROBLEM if free / pace < HORIZONS_S[0][1] else Level.WARNING,
+                f"while uploads are behind, the disk of {listed(nodes, 'broker')} lasts for {duration_text(free / pace)}",
+                f"Tiered records stay until the archive has them. The disk has {size_text(free)} free, and they add {size_text(pace)}/s.",
+                (MANUAL,),
+                _subjects(nodes),
+            )
+
+
+def _strays(reports: Reports) -> Iterator[Finding]:
+    if strays := [each for report in reports.values() for each in report.strays]:
+        names, count = [each.partition for each in strays], sum(each.count for each in strays)
+        yield Finding(
+            Level.WARNING,
+            f"{counted(count, 'remote segment')} of {listed(names, 'partition')} {verb(count, 'is', 'are')} not part of the log, "
+            f"such as {strays[0].key}",
+            "A former leader uploaded records that the log has lost since, for example in an unclean election. Consumers do not get them. "
+            "The retention deletes them with the log's own records of these offsets; to keep them, download the objects first.",
+            (Fix("raftlog log dump FILE", "shows the records of a downloaded object that ends in .log"),),
+            tuple(names),
+        )
+
+
+def _subjects(nodes: list[int]) -> tuple[str, ...]:
+    return tuple(f"broker {node}" for node in nodes)
+
+
+def _time_text(time_ms: int) -> str:
+    return duration_text(time_ms / 1000)

@@ -1,0 +1,87 @@
+"""How a broker tells `raftlog doctor` the state of its archive. It travels as the report in aside_report.py does.
+
+A broker without an archive leaves the config out, as Kafka and earlier releases do.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from raftlog.protocol.aside_report import BYTES_MAX
+
+CONFIG_NAME: Final = "raftlog.archive"
+ITEMS_MAX: Final = 20  # In each list.
+CHARACTERS_MAX: Final = 1000  # In the URL, and in each error.
+
+# The kinds of problems. A reader treats an unknown one like OUTAGE.
+OUTAGE: Final = "outage"
+CLAIM: Final = "claim"
+DAMAGE: Final = "damage"
+PARTITION: Final = "partition"
+TOPIC: Final = "topic"
+
+
+class Problem(msgspec.Struct, frozen=True):
+    """Work that has failed, and has not succeeded since."""
+
+    kind: str
+    work: str
+    error: str
+
+
+class Late(msgspec.Struct, frozen=True):
+    """A partition whose records have waited for longer than the interval. `is_held` is True if only an open transaction keeps them back."""
+
+    partition: str
+    unarchived_ms: int
+    is_held: bool = False
+
+
+class Stray(msgspec.Struct, frozen=True):
+    """The remote segments of a partition that have records which its log lacks. `key` is that of the first one."""
+
+    partition: str
+    count: int
+    key: str
+
+
+class Filling(msgspec.Struct, frozen=True):
+    """How fast a log directory gets records that can't leave it, because uploads are late."""
+
+    path: str
+    bytes_per_s: float
+
+
+class ArchiveReport(msgspec.Struct, frozen=True, kw_only=True):
+    """`unarchived_ms`, `late` and `strays` are about the partitions that the broker leads. The worst come first."""
+
+    url: str
+    interval_ms: int
+    is_read_only: bool = False
+    unarchived_ms: int = 0
+    state_behind_ms: int = 0  # For how long changes of topics, configs, ACLs and users have waited.
+    late: tuple[Late, ...] = ()
+    problems: tuple[Problem, ...] = ()
+    strays: tuple[Stray, ...] = ()
+    filling: tuple[Filling, ...] = ()
+
+    def format(self) -> str:
+        """Return the report, with lists that are cut so that it fits."""
+        count = ITEMS_MAX
+        problems = tuple(Problem(each.kind, each.work, each.error[:CHARACTERS_MAX]) for each in self.problems)
+        while True:
+            lists = {"late": self.late[:count], "problems": problems[:count], "strays": self.strays[:count], "filling": self.filling[:count]}
+            text = msgspec.json.encode(msgspec.structs.replace(self, url=self.url[:CHARACTERS_MAX], **lists))
+            if len(text) <= BYTES_MAX:
+                return text.decode()
+            count //= 2
+
+    @classmethod
+    def parse(cls, text: str) -> ArchiveReport:
+        """Raises ValueError."""
+        try:
+            return msgspec.json.decode(text, type=cls)
+        except msgspec.DecodeError as error:
+            raise ValueError(str(error)) from None
