@@ -10,6 +10,7 @@ log.py                  one partition, from opening to close
 appending.py, reading.py, cutting.py    its other methods: append, read, remove records. log_state.py has what they share
 tiered.py, extracts.py  a log whose first records are only in the archive; a range of a log on its way there
 archived_cluster.py     reads an archive's owner, states and deleted topics; takes it over
+archived_copies.py      reads an archive's copies of partitions, and the brokers' progress
 stores/                 the buckets and directories of the archive
 segments.py, segment.py, indexes.py     the segments of a log; one segment; its indexes
 segment_files.py, segment_checks.py     the base classes of a segment: its files and state; its checks of indexes and flush marks

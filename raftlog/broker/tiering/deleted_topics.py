@@ -20,6 +20,7 @@ from raftlog.broker.tiering.removals import Removals, some_segments
 from raftlog.broker.tiering.renewals import QUIET_FAILURES, period_ms
 from raftlog.core.metadata.entities import EMPTY, Topic
 from raftlog.core.metadata.image import MetadataImage
+from raftlog.core.tiering.copies import COPIES
 from raftlog.core.tiering.envelope import NewerFormat
 from raftlog.core.tiering.objects import topic_folder, topic_of
 from raftlog.core.tiering.segments import RemoteName
@@ -30,7 +31,6 @@ from raftlog.slices import in_slices
 from raftlog.storage.archived_cluster import note_keys, read_note
 
 PURGING: Final = "deleting the objects of deleted topics from the archive"
-COPIES: Final = "raftlog/copies/"
 REMEMBERED_MAX: Final = 10_000  # Of further topics that no state had, the archive keeps the objects, but they can't be restored.
 NOTES_AT_ONCE: Final = 8
 KEYS_PER_STEP: Final = 1000

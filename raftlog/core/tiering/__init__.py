@@ -7,6 +7,9 @@ objects.py      the three objects of a segment, in the layout of Aiven's plugin
 envelope.py     the version and the checksum of raftlog's own objects
 owners.py       the chain that says which cluster owns an archive
 state.py        the cluster's metadata in the archive, and the notes of deleted topics
+copies.py       the heads and pieces of partitions that are not tiered
+progress.py     what brokers tell a restore about their partitions
+status.py       how far a broker's partitions are in the archive
 waiting.py      how long records have been waiting for the archive
 retention.py    how far retention moves the start of a tiered log
 """
