@@ -122,8 +122,8 @@ class TopicConfig:
 
     @property
     def compacts(self) -> bool:
-        """True if only the last record of each key is kept."""
-        return "compact" in self.cleanup_policy
+        """True if only the last record of each key is kept. A change of the brokers' default does not compact a tiered topic."""
+        return "compact" in self.cleanup_policy and not self.remote_storage_enable
 
     @property
     def segment_ms_max(self) -> int:

@@ -30,7 +30,14 @@ from raftlog.broker.transactions.markers import WRITE_TXN_MARKERS, MarkerSender
 from raftlog.broker.transactions.shared_requests import GatheredRequests, PartitionErrors
 from raftlog.broker.transactions.verification import ADD_PARTITIONS_TO_TXN, AddPartitions, TransactionVerifier
 from raftlog.config.node import Endpoint, Settings
-from raftlog.core.metadata.features import CASELESS_FEATURE, LOG_REPORTS_FEATURE, MACHINE_FEATURE_PREFIX, TRANSACTION_VERSION
+from raftlog.core.metadata.features import (
+    ARCHIVE_FEATURE,
+    CASELESS_FEATURE,
+    LOG_REPORTS_FEATURE,
+    MACHINE_FEATURE_PREFIX,
+    TIERS_NEW_TOPICS_FEATURE,
+    TRANSACTION_VERSION,
+)
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.environment import Environment
 from raftlog.ids import NodeId
@@ -297,6 +304,10 @@ class BrokerRole:
         names = [LOG_REPORTS_FEATURE]
         if any(directory.ignores_case for directory in self._logs.directories):
             names.append(CASELESS_FEATURE)
+        if self.tiering is not None:
+            names.append(ARCHIVE_FEATURE)
+            if self._settings.log_remote_storage_enable and not self._settings.archive_read_only:
+                names.append(TIERS_NEW_TOPICS_FEATURE)
         if machine := self._dynamic.static.broker_machine:
             names.append(MACHINE_FEATURE_PREFIX + machine)
         return {**NODE_FEATURES, **dict.fromkeys(names, (0, 1))}

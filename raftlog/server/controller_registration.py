@@ -11,6 +11,7 @@ from typing import Any, Final
 from raftlog.broker.cluster.controller_channel import ControllerChannel
 from raftlog.config.node import Endpoint, Settings
 from raftlog.core.metadata.entities import BrokerEndpoint, ControllerRegistration, FeatureRange
+from raftlog.core.metadata.features import ARCHIVE_FEATURE
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.environment import Environment
 from raftlog.errors import ErrorCode, error_for
@@ -20,6 +21,7 @@ from raftlog.quorum.membership.controllers import Controllers
 from raftlog.quorum.repeating import repeat
 from raftlog.server.features import NODE_FEATURES
 
+FEATURES: Final = {**NODE_FEATURES, ARCHIVE_FEATURE: (0, 1)}
 CHECK_INTERVAL_MS: Final = 2_000
 REQUEST_TIMEOUT_MS: Final = 10_000
 
@@ -59,7 +61,7 @@ class Registrar:
     def _is_current(self, registered: ControllerRegistration | None) -> bool:
         if registered is None:
             return self._settings.is_broker
-        features = {name: FeatureRange(*levels) for name, levels in NODE_FEATURES.items()}
+        features = {name: FeatureRange(*levels) for name, levels in FEATURES.items()}
         return registered.features == features and registered.endpoints == self._endpoints
 
     async def _register_if_changed(self) -> None:
@@ -71,7 +73,7 @@ class Registrar:
             "incarnation_id": self._incarnation_id,
             "zk_migration_ready": False,
             "listeners": [{"name": name, **end._asdict()} for name, end in self._endpoints.items()],
-            "features": [{"name": name, "min_supported_version": low, "max_supported_version": high} for name, (low, high) in NODE_FEATURES.items()],
+            "features": [{"name": name, "min_supported_version": low, "max_supported_version": high} for name, (low, high) in FEATURES.items()],
         }
         answer = await self._channel.request(ApiKey.CONTROLLER_REGISTRATION, fields, timeout_ms=REQUEST_TIMEOUT_MS)
         if answer.error_code != ErrorCode.none:

@@ -50,6 +50,7 @@ from raftlog.ids import (
     INTERNAL_TOPICS,
     NO_LEADER_EPOCH,
     NO_TIMESTAMP,
+    REMOTE_METADATA_TOPIC,
     BrokerEpoch,
     LeaderEpoch,
     NodeId,
@@ -382,7 +383,7 @@ class ReplicaManager:
         NotLeaderOrFollower. Raises InvalidTopic for an internal topic unless its coordinator asks (`internal`), PolicyViolation,
         OffsetOutOfRange. Source: KIP-107.
         """
-        if partition.topic in INTERNAL_TOPICS and not internal:
+        if (partition.topic in INTERNAL_TOPICS and not internal) or (partition.topic == REMOTE_METADATA_TOPIC and self.remote is not None):
             raise InvalidTopic(f"records of the internal topic {partition.topic} can't be deleted by clients")
         return self._hosted.find(partition).delete_records(offset, timeout_ms=timeout_ms, brokers=self.image.brokers)
 

@@ -13,14 +13,17 @@ from raftlog.config.node import ONLY_OVERRIDES, Settings, connection_overrides
 from raftlog.config.topic import KEYS as TOPIC_KEYS
 from raftlog.config.topic import check, check_together
 from raftlog.config.types import ConfigKey
+from raftlog.core.controller import tiering
 from raftlog.core.controller.config_changes import Changes, changes_of, check_known_broker_changes, node_id_of, problems_of
 from raftlog.core.controller.topics import check_topic_name
 from raftlog.core.decision import Decision
 from raftlog.core.metadata import records as r
+from raftlog.core.metadata.configs import BrokerConfigs
 from raftlog.core.metadata.entities import EMPTY
 from raftlog.core.metadata.features import ELR_FEATURE, MIN_ISR_CONFIG
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.errors import ApiError, BrokerIdNotRegistered, ErrorCode, InvalidConfig, InvalidRequest, UnknownTopicOrPartition
+from raftlog.ids import REMOTE_METADATA_TOPIC
 
 # The configs of each type of resource that the metadata log stores.
 CONFIG_KEYS: Final[Mapping[int, Mapping[str, ConfigKey]]] = {
@@ -89,9 +92,13 @@ def _check_topic(image: MetadataImage, settings: Settings, name: str, changes: C
     for config, value in changes.items():
         if value is not None:
             check(config)(value)
-    check_together({config: value for config, value in (dict(image.topic_configs(name)) | dict(changes)).items() if value is not None})
+    before = image.topic_configs(name)
+    after = {config: value for config, value in {**before, **changes}.items() if value is not None}
+    check_together(after)
     if name not in image.topics:
         raise UnknownTopicOrPartition(f"The topic '{name}' does not exist.")
+    if name == REMOTE_METADATA_TOPIC or tiering.ENABLE in {**before, **after}:
+        tiering.check_configs(image, BrokerConfigs.of(settings, image, settings.node_id).in_force(), name, before=before, after=after)
 
 
 def _check_broker(image: MetadataImage, settings: Settings, name: str, changes: Changes) -> None:

@@ -15,6 +15,7 @@ from typing import Any, Final
 from raftlog.config.node import Settings
 from raftlog.config.topic import KEYS, check, check_together
 from raftlog.config.types import text_of
+from raftlog.core.controller import tiering
 from raftlog.core.controller.placement import Chance, place
 from raftlog.core.decision import Deciding, Decision, gathered
 from raftlog.core.metadata import records as r
@@ -67,7 +68,8 @@ def decide_create_topics(image: MetadataImage, request: Any, *, settings: Settin
     results: list[dict[str, Any]] = []
     seen: set[TopicName] = set()
     working = image
-    defaults = _default_configs(BrokerConfigs.of(settings, image, settings.node_id))
+    configs = BrokerConfigs.of(settings, image, settings.node_id)
+    defaults, in_force = _default_configs(configs), configs.in_force()
     for topic in request.topics:
         yield
         if topic.name in seen:
@@ -76,7 +78,7 @@ def decide_create_topics(image: MetadataImage, request: Any, *, settings: Settin
         try:
             if counts[topic.name] > 1:
                 raise InvalidRequest("Duplicate topic name.")
-            created, result = yield from _create(working, topic, settings=settings, defaults=defaults, chance=chance)
+            created, result = yield from _create(working, topic, settings=settings, in_force=in_force, defaults=defaults, chance=chance)
         except ApiError as error:
             results.append({"name": topic.name, **_failure(error)})
             continue
@@ -92,11 +94,12 @@ def decide_create_topics(image: MetadataImage, request: Any, *, settings: Settin
 
 
 def _create(
-    image: MetadataImage, topic: Any, *, settings: Settings, defaults: Sequence[dict[str, Any]], chance: Chance
+    image: MetadataImage, topic: Any, *, settings: Settings, in_force: Settings, defaults: Sequence[dict[str, Any]], chance: Chance
 ) -> Generator[None, None, tuple[list[r.MetadataRecord], dict[str, Any]]]:
     """Return the records of a new topic and its part of the reply. `defaults` are the configs of a topic without overrides."""
     _check_new_name(image, topic.name)
-    configs = _checked_configs(topic.configs)
+    configs = tiering.with_default(image, in_force, topic.name, _checked_configs(topic.configs))
+    tiering.check_configs(image, in_force, topic.name, before={}, after=configs)
     manual = bool(topic.assignments)
     placements = yield from _manual_assignments(image, topic) if manual else _automatic_assignments(image, topic, settings=settings, chance=chance)
     partitions = yield from gathered(_new_partition(image, replicas) for replicas in placements)
@@ -311,6 +314,7 @@ def decide_delete_topics(image: MetadataImage, request: Any, *, settings: Settin
         yield
         try:
             topic = _to_delete(image, name, topic_id, repeated=counts[name, topic_id] > 1)
+            tiering.check_kept(image, topic.name)
         except ApiError as error:
             results.append({"name": name, "topic_id": topic_id, **_failure(error)})
             continue
@@ -363,6 +367,7 @@ def _add_partitions(image: MetadataImage, asked: Any, chance: Chance) -> Generat
     topic: Topic | None = image.topics.get(asked.name)
     if topic is None:
         raise UnknownTopicOrPartition("This server does not host this topic-partition.")
+    tiering.check_kept(image, topic.name)
     present = len(topic.partitions)
     if asked.count == present:
         raise InvalidPartitions(f"Topic already has {present} partition(s).")

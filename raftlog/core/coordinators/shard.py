@@ -141,13 +141,13 @@ class InternalTopic(NamedTuple):
     segment_bytes: int
     min_isr: int | None = None
     is_compacted: bool = True
-    is_durable: bool = False  # Each record is on disk before it is acknowledged.
+    is_durable: bool = False  # Each record is on disk before it is acknowledged, and stays whatever the brokers' retention is.
 
     @property
     def configs(self) -> Mapping[str, str]:
         """The topic's configs, apart from those that depend on the number of its replicas."""
         kept = {"cleanup.policy": "compact"} if self.is_compacted else {"cleanup.policy": "delete", "retention.ms": "-1"}
-        return {**kept, "segment.bytes": str(self.segment_bytes), **({"flush.messages": "1"} if self.is_durable else {})}
+        return {**kept, "segment.bytes": str(self.segment_bytes), **({"flush.messages": "1", "retention.bytes": "-1"} if self.is_durable else {})}
 
 
 AnyShard = TypeVar("AnyShard", bound=Shard[Any])

@@ -28,6 +28,8 @@ MIN_ISR_CONFIG: Final = "min.insync.replicas"  # Which replicas may lead depends
 # Only in the registrations of brokers, to tell the controller about them. They never get a level.
 LOG_REPORTS_FEATURE: Final = "raftlog.log.reports"  # It reports where its logs end.
 CASELESS_FEATURE: Final = "raftlog.caseless.disk"  # One of its disks ignores the case of file names.
+ARCHIVE_FEATURE: Final = "raftlog.archive"  # It has an archive. A controller that names it knows the rules for tiered topics.
+TIERS_NEW_TOPICS_FEATURE: Final = "raftlog.archive.new.topics"  # It has `log.remote.storage.enable`.
 MACHINE_FEATURE_PREFIX: Final = "raftlog.machine."  # The value of `broker.machine` follows.
 
 # The levels in the response to ApiVersions, and those to which a cluster can be brought.

@@ -1,0 +1,105 @@
+"""The rules for tiered topics (KIP-405): which configs go together, and which nodes a cluster with such topics needs.
+
+Source: Kafka's LogConfig.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from fnmatch import fnmatchcase
+from typing import Final
+
+from raftlog.config.archive import LIKE_RETENTION
+from raftlog.config.node import Settings
+from raftlog.config.topic import TopicConfig
+from raftlog.core.metadata import records as r
+from raftlog.core.metadata.features import ARCHIVE_FEATURE, TIERS_NEW_TOPICS_FEATURE
+from raftlog.core.metadata.image import MetadataImage
+from raftlog.errors import InvalidConfig, InvalidRegistration, PolicyViolation
+from raftlog.ids import REMOTE_METADATA_TOPIC, NodeId, TopicName
+
+ENABLE: Final = "remote.storage.enable"
+
+
+def with_default(image: MetadataImage, settings: Settings, name: TopicName, configs: Mapping[str, str]) -> dict[str, str]:
+    """Return the configs of a new topic. If all brokers ask for it, the topic is tiered by a config of its own, which Kafka understands."""
+    is_asked = bool(image.brokers) and all(TIERS_NEW_TOPICS_FEATURE in broker.features for broker in image.brokers.values())
+    if not is_asked or ENABLE in configs or name.startswith("__") or any(fnmatchcase(name, each) for each in settings.archive_exclude_topics):
+        return dict(configs)
+    is_possible = "compact" not in TopicConfig.resolve(settings, configs).cleanup_policy and _node_without_archive(image) is None
+    return {**configs, ENABLE: "true"} if is_possible else dict(configs)
+
+
+def check_configs(image: MetadataImage, settings: Settings, name: TopicName, *, before: Mapping[str, str], after: Mapping[str, str]) -> None:
+    """Check the overrides of a topic that is created or changed. `settings` are those in force. Raises InvalidConfig."""
+    if name == REMOTE_METADATA_TOPIC and _has_archive(image):
+        _check_metadata_topic(TopicConfig.resolve(settings, after))
+    if not _is_on(after):
+        if _is_on(before) and not TopicConfig.resolve(settings, after).remote_log_delete_on_disable:
+            raise InvalidConfig(
+                "It is invalid to disable remote storage without deleting remote data. To keep the remote data, set "
+                f"{ENABLE}=true,remote.log.copy.disable=true. To delete it, set {ENABLE}=false,remote.log.delete.on.disable=true."
+            )
+        return
+    if not _is_on(before) and (node := _node_without_archive(image)) is not None:
+        raise InvalidConfig(f"Topic cannot be configured with remote log storage: {node}.")
+    if name.startswith("__"):
+        raise InvalidConfig("Remote log storage is unsupported for internal topics")
+    config = TopicConfig.resolve(settings, after)
+    if "compact" in config.cleanup_policy:
+        raise InvalidConfig("Remote log storage is unsupported for the compacted topics")
+    for unit, local, whole in (
+        ("ms", config.local_retention_ms, config.retention_ms),
+        ("bytes", config.local_retention_bytes, config.retention_bytes),
+    ):
+        if f"local.retention.{unit}" not in after or local in (LIKE_RETENTION, whole):
+            continue
+        if whole >= 0 and not 0 <= local <= whole:
+            raise InvalidConfig(f"Invalid value {local} for configuration local.retention.{unit}: Value must be within retention.{unit}: {whole}")
+        if _is_on(after, "remote.log.copy.disable"):
+            raise InvalidConfig(f"With remote.log.copy.disable=true, local.retention.{unit} must be -2 or the same as retention.{unit}.")
+
+
+def _check_metadata_topic(config: TopicConfig) -> None:
+    if "compact" in config.cleanup_policy or config.unclean_leader_election_enable or max(config.retention_ms, config.retention_bytes) >= 0:
+        raise InvalidConfig(f"{REMOTE_METADATA_TOPIC} must keep all its records: no retention, no compaction and no unclean elections.")
+
+
+def check_kept(image: MetadataImage, name: TopicName) -> None:
+    """Check that a topic may be deleted, or get more partitions. Raises PolicyViolation."""
+    if name == REMOTE_METADATA_TOPIC and _has_archive(image):
+        raise PolicyViolation(f"{name} says where the records in the archive are. It can't be deleted or repartitioned while that is in use.")
+
+
+def check_broker(image: MetadataImage, node_id: NodeId, features: Mapping[str, tuple[int, int]]) -> None:
+    """Refuse a broker that would take the start of its local log for that of a tiered partition. Raises InvalidRegistration.
+
+    Apache Kafka, which supports older levels of the metadata than any raftlog, checks that by itself.
+    """
+    is_kafka = features.get(r.METADATA_VERSION_FEATURE, (0, 0))[0] < r.METADATA_VERSION_MIN
+    if ARCHIVE_FEATURE not in features and not is_kafka and (name := tiered_topic(image)) is not None:
+        raise InvalidRegistration(f"Topic {name} is tiered, but broker {node_id} has no archive.url, or is of an older release")
+
+
+def tiered_topic(image: MetadataImage) -> TopicName | None:
+    """Return the name of some tiered topic, or None."""
+    return next((name for (kind, name), configs in image.configs.items() if kind == r.RESOURCE_TOPIC and _is_on(configs)), None)
+
+
+def _is_on(configs: Mapping[str, str], name: str = ENABLE) -> bool:
+    return configs.get(name, "").strip().lower() == "true"
+
+
+def _has_archive(image: MetadataImage) -> bool:
+    return any(ARCHIVE_FEATURE in broker.features for broker in image.brokers.values()) or tiered_topic(image) is not None
+
+
+def _node_without_archive(image: MetadataImage) -> str | None:
+    """Return which registered node stands in the way of tiering, or None."""
+    for broker in image.brokers.values():
+        if ARCHIVE_FEATURE not in broker.features:
+            return f"broker {broker.node_id} has no archive.url, or is of an older release"
+    for node_id, controller in image.controllers.items():
+        if node_id not in image.brokers and ARCHIVE_FEATURE not in controller.features:
+            return f"controller {node_id} is of an older release; upgrade it, or unregister it if it is gone"
+    return None

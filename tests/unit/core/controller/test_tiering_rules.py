@@ -1,0 +1,112 @@
+"""The controller's rules for tiered topics."""
+
+from __future__ import annotations
+
+import random
+import uuid
+from types import SimpleNamespace as Fields
+
+import pytest
+
+from raftlog.config.loading import load
+from raftlog.core.controller import tiering
+from raftlog.core.controller.configs import decide_incremental_alter_configs
+from raftlog.core.controller.topics import decide_create_topics, decide_delete_topics
+from raftlog.core.metadata import records as r
+from raftlog.core.metadata.features import ARCHIVE_FEATURE, TIERS_NEW_TOPICS_FEATURE, bootstrap_records
+from raftlog.core.metadata.image import MetadataImage
+from raftlog.core.metadata.replay import apply_batch
+from raftlog.errors import ErrorCode, InvalidRegistration
+from raftlog.ids import REMOTE_METADATA_TOPIC
+from raftlog.slices import at_once
+
+NODE = {"node.id": "1", "controller.quorum.voters": "1@h:1", "listeners": "PLAINTEXT://h:3,CONTROLLER://h:1"}
+SETTINGS = load(overrides={**NODE, "archive.exclude.topics": "tmp-*"})
+TIERED = {"remote.storage.enable": "true"}
+BOTH = (ARCHIVE_FEATURE, TIERS_NEW_TOPICS_FEATURE)
+
+
+def applied(image, records):
+    return apply_batch(image, records, offset=image.offset + 100, epoch=1)[0]
+
+
+def cluster(*features_of_brokers):
+    records = bootstrap_records()
+    for node_id, names in enumerate(features_of_brokers, 1):
+        features = tuple(r.RecordFeature(name=name, min_supported_version=0, max_supported_version=1) for name in names)
+        identity = {"broker_id": node_id, "incarnation_id": uuid.UUID(int=node_id), "broker_epoch": node_id}
+        records.append(r.RegisterBrokerRecord(**identity, end_points=(), features=features, rack=None, fenced=False))
+    return applied(MetadataImage(), records)
+
+
+def create(image, name, configs):
+    listed = [Fields(name=key, value=value) for key, value in configs.items()]
+    topic = Fields(name=name, num_partitions=1, replication_factor=1, assignments=[], configs=listed)
+    decision = at_once(decide_create_topics(image, Fields(topics=[topic], validate_only=False), settings=SETTINGS, chance=random.Random(name)))
+    return applied(image, decision.records), decision.reply["topics"][0]["error_message"]
+
+
+def alter(image, name, configs):
+    listed = [Fields(name=key, value=value, config_operation=int(value is None)) for key, value in configs.items()]
+    request = Fields(resources=[Fields(resource_type=r.RESOURCE_TOPIC, resource_name=name, configs=listed)], validate_only=False)
+    return decide_incremental_alter_configs(image, request, settings=SETTINGS).reply["responses"][0]["error_message"]
+
+
+@pytest.mark.parametrize(
+    ("name", "configs", "expected"),
+    [
+        ("orders", {}, "true"),
+        ("orders", {"remote.storage.enable": "false"}, "false"),
+        ("prices", {"cleanup.policy": "compact"}, None),
+        ("tmp-1", {}, None),
+        ("__share_group_state", {}, None),
+    ],
+)
+def test_new_topics_are_tiered_where_they_can_be(name, configs, expected) -> None:
+    image, error = create(cluster(BOTH, BOTH), name, configs)
+    assert (error, image.topic_configs(name).get("remote.storage.enable")) == (None, expected)
+
+
+def test_tiering_waits_for_all_nodes() -> None:
+    image, _ = create(cluster(BOTH, ()), "orders", {})
+    assert not image.topic_configs("orders")
+    assert "broker 2 has no archive.url" in alter(image, "orders", TIERED)
+    older = r.RegisterControllerRecord(controller_id=9, incarnation_id=uuid.UUID(int=9), zk_migration_ready=False, end_points=(), features=())
+    assert "controller 9 is of an older release" in create(applied(cluster(BOTH), [older]), "orders", TIERED)[1]
+
+
+@pytest.mark.parametrize(
+    ("changes", "problem"),
+    [
+        ({"cleanup.policy": "compact,delete"}, "compacted"),
+        ({"remote.storage.enable": "false"}, "remote.log.delete.on.disable=true"),
+        ({"remote.storage.enable": None}, "remote.log.delete.on.disable=true"),
+        ({"retention.ms": "10", "local.retention.ms": "11"}, "within retention.ms"),
+        ({"retention.bytes": "10", "local.retention.bytes": "-1"}, "within retention.bytes"),
+        ({"remote.log.copy.disable": "true", "local.retention.ms": "1"}, "the same as retention.ms"),
+        ({"remote.log.copy.disable": "true"}, None),
+        ({"remote.storage.enable": "false", "remote.log.delete.on.disable": "true"}, None),
+        ({"retention.ms": "-1", "local.retention.ms": "1"}, None),
+    ],
+)
+def test_changes_of_a_tiered_topic(changes, problem) -> None:
+    error = alter(create(cluster(BOTH), "orders", {})[0], "orders", changes)
+    assert error is None if problem is None else problem in error
+
+
+def test_a_broker_without_the_archive_is_refused_once_a_topic_is_tiered() -> None:
+    raftlog, kafka = {"metadata.version": (19, 33)}, {"metadata.version": (7, 33)}
+    tiering.check_broker(cluster(BOTH), 2, raftlog)
+    image, _ = create(cluster(BOTH), "orders", {})
+    tiering.check_broker(image, 2, kafka)
+    tiering.check_broker(image, 2, {**raftlog, ARCHIVE_FEATURE: (0, 1)})
+    with pytest.raises(InvalidRegistration, match="orders is tiered"):
+        tiering.check_broker(image, 2, raftlog)
+
+
+def test_the_topic_of_remote_segments_keeps_its_records() -> None:
+    assert "must keep all its records" in create(cluster(BOTH), REMOTE_METADATA_TOPIC, {})[1]
+    image, _ = create(cluster(BOTH), REMOTE_METADATA_TOPIC, {"retention.ms": "-1"})
+    assert "must keep all its records" in alter(image, REMOTE_METADATA_TOPIC, {"retention.bytes": "1"})
+    decision = at_once(decide_delete_topics(image, Fields(topic_names=[REMOTE_METADATA_TOPIC], topics=None), settings=SETTINGS))
+    assert (decision.records, decision.reply["responses"][0]["error_code"]) == ([], ErrorCode.policy_violation)
