@@ -8,8 +8,9 @@ import multiprocessing
 import sys
 import time
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
@@ -20,6 +21,7 @@ from tests.simulation.cluster.operating import run as operating
 from tests.simulation.cluster.operating.plans import OperatorPlan
 from tests.simulation.cluster.plans import FAULTS_UNTIL_S
 from tests.simulation.cluster.simulate import Outcome, explain, run_plan, simulate
+from tests.simulation.cluster.tiering import run as tiering
 
 PROBLEMS_SHOWN_MAX = 10
 
@@ -56,6 +58,8 @@ class Totals:
 
 
 def name_of(outcome: Outcome) -> str:
+    if isinstance(outcome.plan, tiering.TieredPlan):
+        return f"seed {outcome.plan.seed} --tiered"
     return f"seed {outcome.plan.seed}{' --operator' if isinstance(outcome.plan, OperatorPlan) else ''}{' --windows' if outcome.plan.windows else ''}"
 
 
@@ -74,11 +78,14 @@ def main() -> int:
         "--faults-until", type=float, default=FAULTS_UNTIL_S, metavar="S", help=f"virtual seconds of faults (default {FAULTS_UNTIL_S:g})"
     )
     parser.add_argument("--operator", action=argparse.BooleanOptionalAction, help="only the runs with an operator, or only the others")
+    parser.add_argument("--tiered", action="store_true", help="only runs with tiered topics and a store that fails")
     parser.add_argument("--windows", action="store_true", help="files follow the rules of Windows, and a virus scanner holds them briefly")
     parser.add_argument("--trace", action="store_true", help="print the trace of each run")
     parser.add_argument("--shrink", action="store_true", help="reduce a failing run to the faults it needs, and print its trace")
     parser.add_argument("--mutants", nargs="*", metavar="NAME", help="plant these known bugs, or all; each must be caught")
     arguments = parser.parse_args()
+    if arguments.tiered and (arguments.operator or arguments.windows):
+        parser.error("--tiered can't be combined with --operator or --windows")
     logging.disable(logging.CRITICAL)  # Nodes log every fault. Problems are reported here.
     if arguments.mutants is not None:
         if unknown := set(arguments.mutants) - MUTANTS.keys():
@@ -101,7 +108,8 @@ def run_seeds(arguments: argparse.Namespace) -> int:
         if arguments.trace:
             print("\n".join(outcome.trace), flush=True)
         if outcome.problems and arguments.shrink:
-            print(explain(shrink(outcome, operating.run_plan if isinstance(outcome.plan, OperatorPlan) else run_plan)), flush=True)
+            run = tiering.run_plan if arguments.tiered else operating.run_plan if isinstance(outcome.plan, OperatorPlan) else run_plan
+            print(explain(shrink(outcome, run)), flush=True)
     print(totals.describe())
     return 1 if totals.failed else 0
 
@@ -109,7 +117,9 @@ def run_seeds(arguments: argparse.Namespace) -> int:
 def _outcomes(arguments: argparse.Namespace) -> Iterator[Outcome]:
     """Yield the outcomes in the order of the seeds."""
     kinds = (False, True) if arguments.operator is None else (arguments.operator,)
-    tasks = ((seed, arguments.faults_until, has_operator, arguments.windows) for seed in _seeds(arguments) for has_operator in kinds)
+    runs = [partial(operating.simulate if has_operator else simulate, windows=arguments.windows) for has_operator in kinds]
+    chosen = [tiering.simulate] if arguments.tiered else runs
+    tasks = (partial(run, seed, faults_until_s=arguments.faults_until) for seed in _seeds(arguments) for run in chosen)
     if arguments.jobs == 1:
         yield from map(_simulate, tasks)
         return
@@ -130,9 +140,8 @@ def _seeds(arguments: argparse.Namespace) -> Iterator[int]:
         seed += 1
 
 
-def _simulate(task: tuple[int, float, bool, bool]) -> Outcome:
-    seed, faults_until_s, has_operator, windows = task
-    return (operating.simulate if has_operator else simulate)(seed, faults_until_s=faults_until_s, windows=windows)
+def _simulate(task: Callable[[], Outcome]) -> Outcome:
+    return task()
 
 
 def run_mutants(names: list[str], *, first: int, jobs: int) -> int:

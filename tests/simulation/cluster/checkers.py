@@ -302,7 +302,9 @@ class Watch:
             await self._check_producers(name, logs)
             return
         end_offset = min(ends.values())
-        contents = {node_id: await _read_all(log, end_offset) for node_id, log in logs.items()}
+        is_tiered = self._latest.topic_configs(name.topic).get("remote.storage.enable") == "true"  # Then each replica has its own local start.
+        start_offset = max(log.log_start_offset for log in logs.values()) if is_tiered else 0
+        contents = {node_id: await _read_all(log, end_offset, start_offset) for node_id, log in logs.items()}
         if len(set(contents.values())) > 1:
             sizes = {node_id: len(content) for node_id, content in contents.items()}
             self._report("replicas differ", f"those of {name} below {end_offset}: {sizes} bytes")
@@ -336,9 +338,9 @@ class Watch:
                     self._report("producer forgotten", problem)
 
 
-async def _read_all(log: Log, end_offset: int) -> bytes:
+async def _read_all(log: Log, end_offset: int, start_offset: int = 0) -> bytes:
     content = bytearray()
-    offset = log.log_start_offset
+    offset = max(start_offset, log.log_start_offset)
     while offset < end_offset:
         piece = await log.read_cold(offset, size_bytes_max=READ_BYTES_MAX, end_offset=end_offset, minimum_one_batch=True)
         if not piece:

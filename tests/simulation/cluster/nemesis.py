@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable
 from typing import Final
 
 from raftlog.testing.simulation import nemesis
+from raftlog.testing.simulation.memory_store import StoreFault
 from raftlog.testing.simulation.nemesis import Link, both_ways, reversed_links
 from raftlog.testing.simulation.schedule import Fault, Plan
 from tests.simulation.cluster.fragile import DiskFault, FragileCluster, of_all, of_metadata, second_disk, swaps, writes_of_metadata
@@ -24,6 +25,7 @@ OPERATIONS_UNTIL_CRASH_MAX: Final = 60
 SWAP_OPERATIONS_MAX: Final = 64  # A round of compaction, with the merge at its end.
 JUMP_MS_MAX: Final = 3_600_000
 
+STORE_FAULTS: Final = {f"the store {fault.value}": fault for fault in StoreFault}
 HARMLESS: Final = frozenset(  # Faults in which no process ends.
     {
         "isolate",
@@ -39,6 +41,7 @@ HARMLESS: Final = frozenset(  # Faults in which no process ends.
         "pause",
         "pause leader",
         "clock jump",
+        *STORE_FAULTS,
     }
 )
 
@@ -71,6 +74,7 @@ class Nemesis(nemesis.Nemesis):
             "fsync error": self._break_disk,
             "clock jump": self._jump_clock,
             "one disk fails": self._break_one_disk,
+            **dict.fromkeys(STORE_FAULTS, self._break_store),
         }
 
     async def run(self) -> None:
@@ -271,6 +275,14 @@ class Nemesis(nemesis.Nemesis):
         self._cluster.note(f"the second disk of node {node_id} is repaired")
         await self._cluster.kill(node_id)
         self._start([node_id])
+
+    async def _break_store(self, fault: Fault) -> None:
+        """Let all requests meet a fault, or some. It ends an earlier fault, and its end ends a later one."""
+        self._begin(fault)
+        kind = STORE_FAULTS[fault.kind]
+        self._cluster.store.set_fault(kind, chance=1.0 if kind is StoreFault.EMPTY else min(1.0, 0.1 + 1.5 * fault.measure))
+        await asyncio.sleep(fault.for_s)
+        self._cluster.store.set_fault(None)
 
     async def _jump_clock(self, fault: Fault) -> None:
         """Set the wall clock again and again, there and back, so that it happens in the middle of transactions. It ends up set once."""

@@ -23,6 +23,8 @@ LOOK_EVERY_S: Final = 0.1
 
 
 class Reassigner:
+    replicas_min = REPLICAS_MIN
+
     def __init__(self, cluster: FragileCluster, moves: Moves, args: tuple[Any, ...], *, partitions: list[TopicPartition]) -> None:
         self._cluster = cluster
         self._moves = moves
@@ -39,7 +41,7 @@ class Reassigner:
                 await self._ask(name, None if self._chance.random() < CANCEL_SHARE else self._target())
 
     def _target(self) -> tuple[int, ...]:
-        return tuple(self._chance.sample(self._cluster.node_ids, self._chance.randint(REPLICAS_MIN, REPLICAS_MAX)))
+        return tuple(self._chance.sample(self._cluster.node_ids, self._chance.randint(self.replicas_min, REPLICAS_MAX)))
 
     async def _ask(self, name: TopicPartition, target: tuple[int, ...] | None) -> ErrorCode:
         if target is not None:

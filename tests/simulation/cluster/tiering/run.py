@@ -1,0 +1,165 @@
+"""Simulates a cluster with tiered topics. The usual faults go on, the store has its own, and replicas move between brokers and disks."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import dataclasses
+import random
+from collections.abc import Coroutine
+from typing import Any, Final
+
+from raftlog.ids import TopicPartition
+from raftlog.network.peers import PeerUnreachable
+from raftlog.protocol.messages import ApiKey, Fields
+from raftlog.testing.simulation import virtual_time
+from raftlog.testing.simulation.schedule import draw_faults, every
+from tests.simulation.cluster import logged, plans
+from tests.simulation.cluster.checkers import Watch
+from tests.simulation.cluster.clients import EARLIEST, LATEST, Admin, Client, Gone, OutOfRange, Producer
+from tests.simulation.cluster.copies import ORDERS, PARTITIONS, CommittedConsumer, Inspector, Writer
+from tests.simulation.cluster.directory_mover import DirectoryMover
+from tests.simulation.cluster.history import Recorder
+from tests.simulation.cluster.nemesis import STORE_FAULTS
+from tests.simulation.cluster.reassigner import Reassigner
+from tests.simulation.cluster.simulate import RECOVERY_S_MAX, Outcome, Run
+from tests.simulation.cluster.tiering.watch import METADATA, TierWatch
+
+CAPPED: Final = "capped"
+CAPPED_BYTES: Final = 1500
+TRIMMED: Final = "trimmed"
+RETENTION_BYTES: Final = {ORDERS: -1, CAPPED: CAPPED_BYTES, TRIMMED: -1}
+PLACES: Final = (*(TopicPartition(ORDERS, number) for number in range(PARTITIONS)), TopicPartition(CAPPED, 0), TopicPartition(TRIMMED, 0))
+SETTINGS: Final = {
+    "archive.url": "/archive",
+    "archive.interval.ms": "3000",
+    "log.retention.check.interval.ms": "1000",
+    "remote.fetch.max.wait.ms": "300",
+}
+TIERED: Final = {"remote.storage.enable": "true", "segment.bytes": "1024", "min.insync.replicas": "2"}
+OUTAGE: Final = "failed, and is tried again"
+NO_OUTAGE: Final = ("names no segment", "the log on this broker is damaged")
+
+
+@dataclasses.dataclass(frozen=True, slots=True)
+class TieredPlan(plans.Plan):
+    local_bytes: int = 0  # `local.retention.bytes`.
+
+
+def plan(seed: int, *, until_s: float = plans.FAULTS_UNTIL_S) -> TieredPlan:
+    """Return the usual plan of a seed, with faults of the store. Half of the time the store works, so that segments leave the disks."""
+    usual, chance = plans.plan(seed, until_s=until_s), random.Random(f"{seed} tiering")
+    of_store = draw_faults(chance, [(kind, 1, every) for kind in STORE_FAULTS], [], until_s=until_s)
+    faults = [*usual.faults, *(dataclasses.replace(fault, for_s=round(fault.for_s / 3, 3)) for fault in of_store)]
+    fields = {field.name: getattr(usual, field.name) for field in dataclasses.fields(usual)}
+    fields |= {"faults": tuple(sorted(faults, key=lambda fault: fault.at_s)), "permissions": False, "sharing": False}
+    return TieredPlan(**fields, local_bytes=chance.choice((0, 0, 400, 1000)))
+
+
+def run_plan(drawn: TieredPlan) -> Outcome:
+    outcome = virtual_time.run(TieredRun(drawn).run())
+    return dataclasses.replace(outcome, problems=tuple(problem for problem in outcome.problems if not is_outage(problem)))
+
+
+def simulate(seed: int, *, faults_until_s: float = plans.FAULTS_UNTIL_S) -> Outcome:
+    return run_plan(plan(seed, until_s=faults_until_s))
+
+
+def is_outage(problem: str) -> bool:
+    """Nodes log an error while the store or `__remote_log_metadata` can't be used."""
+    return problem.startswith(logged.CHECKER) and OUTAGE in problem and not any(words in problem for words in NO_OUTAGE)
+
+
+class Rereader(CommittedConsumer):
+    """Reads committed records from the start, again and again, with small and large fetches."""
+
+    def __init__(self, *args: Any, place: TopicPartition, tiers: TierWatch) -> None:
+        super().__init__(*args, topic=place.topic, partition=place.partition)
+        self._place, self._tiers = place, tiers
+        if place.topic != ORDERS:  # The checker of histories would take deleted records for lost ones.
+            self.recorder = Recorder(asyncio.get_running_loop())
+
+    async def fetch_from(self, port: int, *, rack: str = "") -> Fields:
+        self.partition_bytes_max = self.chance.choice((1, 300, 1 << 20))
+        try:
+            found = await super().fetch_from(port, rack=rack)
+        except OutOfRange:
+            if not self.oracle.is_deposed(port, *self._place):
+                self._tiers.check_out_of_range(self._place, self.position)
+            self._seek(await self.offset_at(EARLIEST, port))
+            raise
+        self._tiers.check_fetched(self._place, self.position, bytes(found.records or b""))
+        return found
+
+    async def after_poll(self) -> None:
+        if self.chance.random() < 0.15:
+            self._seek(self.chance.choice((0, self.chance.randint(0, self.position))))
+
+    def _seek(self, offset: int) -> None:
+        self.position = offset
+        self.recorder.end(self.recorder.invoke("reposition", self.process), "ok")
+
+    async def read_rest(self) -> None:
+        """Read all that is left of a log whose start moves."""
+        self._seek(0)
+        while self.position < self._tiers.end_of(self._place):
+            if not await self.poll():
+                await self.pause()
+
+
+class Trimmer(Client):
+    """Deletes the first records of TRIMMED, up to any offset."""
+
+    async def run(self, tiers: TierWatch, *, until_s: float) -> None:
+        place = TopicPartition(TRIMMED, 0)
+        while asyncio.get_running_loop().time() < until_s:
+            await asyncio.sleep(self.chance.uniform(0, 6))
+            offset = tiers.deleted[place] = self.chance.randint(tiers.deleted[place], max(tiers.deleted[place], tiers.end_of(place)))
+            topics = [{"name": TRIMMED, "partitions": [{"partition_index": 0, "offset": offset}]}]
+            with contextlib.suppress(Gone, PeerUnreachable):
+                await self.ask(await self.leader_port(*place), ApiKey.DELETE_RECORDS, {"topics": topics, "timeout": 1000})
+            self.forget_leader(*place)
+
+
+class TieredRun(Run):
+    settings = tuple(SETTINGS.items())
+    _plan: TieredPlan
+
+    async def _run_cluster(self, watch: Watch) -> None:
+        loop, cluster = asyncio.get_running_loop(), self._cluster
+        for node_id in cluster.node_ids:
+            cluster.start(node_id)
+        await cluster.wait_until_ready()
+        admin, tiers = Admin(*self._client("admin")), TierWatch(cluster, RETENTION_BYTES)
+        for topic, size_bytes in RETENTION_BYTES.items():
+            configs = TIERED | {"local.retention.bytes": str(self._plan.local_bytes), "retention.bytes": str(size_bytes)}
+            await admin.create_topic(topic, partitions=PARTITIONS if topic == ORDERS else 1, replicas=3, configs=configs)
+        mover = Reassigner(cluster, watch.moves, self._client("mover"), partitions=[*PLACES, METADATA])
+        mover.replicas_min = 3  # Otherwise the brokers add replicas to their own topic.
+        watching = loop.create_task(watch.run())
+        with tiers.watching():
+            self._tempo.begin(loop.time())
+            until_s = loop.time() + self._plan.until_s
+            await asyncio.gather(self._run_faults(), mover.run(until_s=until_s), *self._tiered_workload(tiers, until_s))
+            async with asyncio.timeout(RECOVERY_S_MAX):
+                await mover.finish()
+                await cluster.wait_until_whole()
+                await asyncio.gather(*(self._write_once(*place) for place in PLACES))
+                await watch.wait_for_metadata()
+                await Inspector(*self._client("inspector"), groups={}).wait_until_stable(ORDERS)
+                await tiers.check_end()
+                finals = [Rereader(*self._client("final"), place=place, tiers=tiers) for place in PLACES]
+                await asyncio.gather(*(final.read_to_end() if final.topic == ORDERS else final.read_rest() for final in finals))
+        watching.cancel()
+        tiers.check_acknowledged(self._recorder.operations)
+        self._nemesis.kinds["segments that left a disk"] = tiers.dropped_count
+        await watch.check_end()
+
+    def _tiered_workload(self, tiers: TierWatch, until_s: float) -> list[Coroutine[Any, Any, None]]:
+        clients: list[Any] = [Writer(*self._client("writer"), transactional_id=f"writer {is_old}", is_old=is_old) for is_old in (True, False)]
+        for topic, partition in PLACES[PARTITIONS - 1 :]:
+            clients.append(Producer(*self._client("producer"), topic=topic, partition=partition, acks=-1, idempotent=True))
+        clients += (Rereader(*self._client("reader"), place=place, tiers=tiers) for place in PLACES)
+        if self._plan.disks:
+            clients.append(DirectoryMover(self._cluster, random.Random(f"{self._plan.seed} directories")))
+        return [Trimmer(*self._client("trimmer")).run(tiers, until_s=until_s), *(client.run(until_s=until_s) for client in clients)]
