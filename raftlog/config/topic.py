@@ -107,11 +107,11 @@ class TopicConfig:
     )
     remote_storage_enable: bool = _switch("Upload the segments to the archive, and read them there when they have left the brokers' disks.")
     remote_log_copy_disable: bool = of("archive.read.only", doc="Upload no more segments. Those in the archive can still be read.")
-    remote_log_delete_on_disable: bool = _switch("Allow turning off remote.storage.enable, which deletes the records that only the archive has.")
     local_retention_ms: int = of("log.local.retention.ms")
     local_retention_bytes: int = of("log.local.retention.bytes")
     remote_copy_lag_ms: int = of("log.remote.copy.lag.ms")
     remote_copy_lag_bytes: int = of("log.remote.copy.lag.bytes")
+    remote_log_delete_on_disable: bool = _switch("Allow turning off remote.storage.enable, which deletes the records that only the archive has.")
     leader_replication_throttled_replicas: tuple[str, ...] = _throttled("leader.replication.throttled.rate")
     follower_replication_throttled_replicas: tuple[str, ...] = _throttled("follower.replication.throttled.rate")
 

@@ -54,6 +54,8 @@ BATCH = encode_batch([Record(0, 1000, None, b"value", ())])
 class Replicas:
     """Leads partition 0 of topic "t" and has no other replicas. Node 2 leads partition 1."""
 
+    remote = None
+
     def __init__(self) -> None:
         self.appended: list[tuple[TopicPartition, bytes, int, int]] = []
         self.append_result: Any = Appended(40, 40, -1, 70, 3)
@@ -459,7 +461,7 @@ def test_list_offsets() -> None:
                 if version < since:
                     assert item.error_code == ErrorCode.unsupported_version
                 else:
-                    assert (item.error_code, item.offset) == (ErrorCode.none, -1 if timestamp <= -5 else 100)
+                    assert (item.error_code, item.offset) == (ErrorCode.none, 100)
             item = (await world.ask(ApiKey.LIST_OFFSETS, version, list_fields((0, 9999)))).topics[0].partitions[0]
             assert item.error_code == (ErrorCode.leader_not_available if version < 5 else ErrorCode.offset_not_available)
         twice = (await world.ask(ApiKey.LIST_OFFSETS, 7, list_fields((0, 1), (0, 2)))).topics[0].partitions

@@ -16,11 +16,12 @@ from raftlog.protocol.messages import ApiKey
 
 # The order that Kafka 4.4.0 returns, without configs that raftlog does not have.
 ORDER_IN_KAFKA = """
-compression.type errors.deadletterqueue.group.enable leader.replication.throttled.replicas min.insync.replicas segment.jitter.ms
-cleanup.policy flush.ms follower.replication.throttled.replicas compression.lz4.level segment.bytes retention.ms compression.gzip.level flush.messages
+compression.type errors.deadletterqueue.group.enable remote.copy.lag.bytes remote.log.delete.on.disable leader.replication.throttled.replicas
+remote.storage.enable min.insync.replicas segment.jitter.ms remote.log.copy.disable local.retention.ms cleanup.policy flush.ms
+follower.replication.throttled.replicas compression.lz4.level segment.bytes retention.ms compression.gzip.level remote.copy.lag.ms flush.messages
 compression.zstd.level max.compaction.lag.ms file.delete.delay.ms max.message.bytes min.compaction.lag.ms message.timestamp.type
-preallocate index.interval.bytes min.cleanable.dirty.ratio unclean.leader.election.enable retention.bytes delete.retention.ms
-message.timestamp.after.max.ms message.timestamp.before.max.ms segment.ms segment.index.bytes
+local.retention.bytes preallocate index.interval.bytes min.cleanable.dirty.ratio unclean.leader.election.enable retention.bytes
+delete.retention.ms message.timestamp.after.max.ms message.timestamp.before.max.ms segment.ms segment.index.bytes
 """
 
 
