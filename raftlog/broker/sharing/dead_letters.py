@@ -23,7 +23,7 @@ from raftlog.config.node import Settings
 from raftlog.config.topic import TopicConfig
 from raftlog.core.sharing.records_in_flight import DeadLetters, Range
 from raftlog.environment import Environment
-from raftlog.errors import ApiError, ErrorCode, InvalidTopic, NotLeaderOrFollower, RaftlogError, error_for
+from raftlog.errors import ApiError, ErrorCode, InvalidTopic, NotLeaderOrFollower, RaftlogError, StoreError, error_for
 from raftlog.ids import NO_NODE, Offset, TopicName, TopicPartition
 from raftlog.protocol.apis import ApiKey
 from raftlog.protocol.batches import Record, RecordHeaders, encode_batch
@@ -92,13 +92,16 @@ class DeadLetterWriter:
             del self._queued[partition]
 
     async def _write_some(self, partition: SharePartitionLeader, letters: Sequence[_Letter]) -> int:
-        """Write one batch with the first letters, or give them up. Return how many these are."""
+        """Write one batch with the first letters, or give them up. Return how many these are: none while the archive is waited for."""
         topic, count = partition.config().dead_letter_topic, len(letters)
         try:
             await self._prepare(topic)
             batch, count = await self._batch(partition, topic, letters)
             await self._insist(topic, partition.partition.name.partition, batch)
             self.written_count += count
+        except StoreError:
+            await asyncio.sleep(PAUSE_MS / 1000)
+            return 0
         except RaftlogError as error:
             if partition.is_current:
                 self.failed_count += count
@@ -139,7 +142,7 @@ class DeadLetterWriter:
         await self._metadata.wait_for(lambda image: topic in image.topics, timeout_ms=REQUEST_TIMEOUT_MS)
 
     async def _batch(self, partition: SharePartitionLeader, topic: TopicName, letters: Sequence[_Letter]) -> tuple[bytes, int]:
-        """Return a batch with the first letters, and their number. Raises ApiError."""
+        """Return a batch with the first letters, and their number. Raises ApiError, StoreError."""
         copies = partition.config().copies_dead_letters
         size_bytes_max = TopicConfig.resolve(self._settings, self._metadata.image.topic_configs(topic)).max_message_bytes
         records: list[Record] = []
@@ -159,6 +162,9 @@ class DeadLetterWriter:
                     records.append(Record(len(records), now_ms, key, value, headers))
                     if len(records) % RECORDS_PER_SLICE == 0:
                         await asyncio.sleep(0)
+            except StoreError:
+                if not records:
+                    raise
             finally:
                 self._originals.trim()
         return encode_batch(records), len(records)

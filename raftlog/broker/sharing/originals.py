@@ -11,8 +11,8 @@ from typing import Final, TypeAlias
 from raftlog.broker.replication.replicas import ReplicaManager
 from raftlog.broker.sharing.leader import SharePartitionLeader
 from raftlog.broker.sharing.share_fetch import read_log
-from raftlog.environment import in_memory
-from raftlog.errors import CorruptMessage, MessageTooLarge, NotLeaderOrFollower
+from raftlog.environment import Buffer, in_memory
+from raftlog.errors import CorruptMessage, KafkaStorageError, MessageTooLarge, NotLeaderOrFollower, StoreError
 from raftlog.ids import LeaderEpoch, Offset, TopicId
 from raftlog.protocol.batches import BatchHeader, parse_header
 from raftlog.protocol.partial_batches import key_and_value, place_records
@@ -58,17 +58,19 @@ class Originals:
         self._kept: list[_Unpacked] = []  # The newest first.
 
     async def find(self, leader: SharePartitionLeader, offset: Offset) -> Original:
-        """Return a record, or NO_ORIGINAL if it was deleted or its batch can't be opened. Raises ApiError if the log can't be read."""
+        """Return a record, or NO_ORIGINAL if it was deleted or its batch can't be opened.
+
+        Raises ApiError if the log can't be read, and StoreError if the record is in the archive, which is slow or down.
+        """
         partition = leader.partition
         source = (partition.topic_id, partition.name.partition, partition.leader_epoch)
         for kept in self._kept:
             if kept.source == source and kept.header.base_offset <= offset <= kept.header.last_offset:
                 return kept.original(offset)
         try:
-            fetched = await read_log(leader, self._replicas, offset, size_bytes_max=1)
+            batch = await self._read(leader, offset)
         except NotLeaderOrFollower:  # The log may only have moved to another disk during the read.
-            fetched = await read_log(leader, self._replicas, offset, size_bytes_max=1)
-        batch = in_memory(fetched.records)
+            batch = await self._read(leader, offset)
         if not len(batch):
             return NO_ORIGINAL
         header = parse_header(batch)
@@ -82,6 +84,24 @@ class Originals:
             unpacked = _Unpacked(source, header)
         self._kept.insert(0, unpacked)
         return unpacked.original(offset)
+
+    async def _read(self, leader: SharePartitionLeader, offset: Offset) -> Buffer:
+        """Return the batch with an offset, or nothing."""
+
+        def is_remote() -> bool:
+            return leader.partition.log.earliest_offset <= offset < leader.partition.log.log_start_offset
+
+        batch: Buffer = b""
+        try:
+            batch = in_memory((await read_log(leader, self._replicas, offset, size_bytes_max=1)).records)
+        except (CorruptMessage, KafkaStorageError) as error:
+            if not is_remote():
+                raise
+            if isinstance(error, CorruptMessage):  # The broker has logged which object is damaged.
+                return b""
+        if not len(batch) and is_remote():
+            raise StoreError(f"the archive has not delivered offset {offset} of {leader.partition.name}")
+        return batch
 
     def trim(self) -> None:
         """Forget the oldest batches beyond the limits."""
