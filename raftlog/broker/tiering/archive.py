@@ -65,16 +65,20 @@ class Archive:
             logger.info("%s works again", work)
 
     async def put_segment(self, key: str, name: RemoteName, found: Extract, content: AsyncIterable[Buffer]) -> None:
-        """Write the objects of a segment, and make sure that the store has them. Raises StoreError, and what `content` raises."""
+        """Write the objects of a segment, and make sure that the store has them. Raises StoreError, and what `content` raises.
+
+        The claim is confirmed between each write and its check: otherwise both could have gone to a drive that was not mounted.
+        """
         indexes, manifest = encode_objects(name, found.segment, found.indexes, found.blocks, broker_id=self.settings.node_id)
         self.copies.count += 1
         try:
             await self.store.put_parts(key + LOG, self._paced(content))
             await self.store.put(key + INDEXES, indexes)
+            await self.claim.confirm()  # A restore counts each segment that has a manifest.
             await self._require_size(key + LOG, found.segment.size_bytes)
             await self._require_size(key + INDEXES, len(indexes))
-            await self.claim.confirm()  # A restore counts each segment that has a manifest.
             await self.store.put(key + MANIFEST, manifest)
+            await self.claim.confirm()
             await self._require_size(key + MANIFEST, len(manifest))
         except StoreError:
             self.copies.error_count += 1
@@ -104,6 +108,8 @@ class Archive:
         except StoreError:
             self.deletes.error_count += len(keys)
             raise
+        for work in [work for work in self.problems if any(key in work for key in keys)]:
+            del self.problems[work]  # The damaged object is gone.
 
     async def pace_fetch(self, size_bytes: int) -> None:
         """Wait until the quota of reads allows so many bytes."""

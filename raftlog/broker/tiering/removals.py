@@ -95,6 +95,7 @@ class Removals:
             await self._note(name, fresh, SegmentState.DELETE_STARTED)
         await archive.claim.confirm()
         await archive.delete_segments([key_of(name, segment) for segment in segments])
+        await archive.claim.confirm()  # A drive that is not mounted has no objects either.
         await self._note(name, segments, SegmentState.DELETE_FINISHED)
 
     async def forget(self, name: RemoteName, segments: Sequence[RemoteSegment]) -> None:
