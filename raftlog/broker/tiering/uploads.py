@@ -91,6 +91,7 @@ class Uploads:
         segment, node_id = found.segment, archive.settings.node_id
         if archive.topic.catalog.of(tier.name).state_of(segment.id) is None:
             await archive.topic.append(tier.name, [records.added(tier.name, segment, broker_id=node_id, has_aborted=len(found.indexes.aborted) > 0)])
+        known = archive.topic.catalog
         try:
             await archive.put_segment(key_of(tier.name, segment), tier.name, found, content_of(log, found, is_valid=is_valid))
         except RangeChanged:
@@ -99,6 +100,8 @@ class Uploads:
         finished = records.updated(tier.name, segment, SegmentState.COPY_FINISHED, broker_id=node_id, now_ms=archive.clock.wall_ms())
         catalog = await archive.topic.append(tier.name, [finished])
         tier.pending = None
+        if catalog is known and catalog.of(tier.name).state_of(segment.id) in (None, SegmentState.DELETE_STARTED):
+            await archive.delete_segments([key_of(tier.name, segment)])  # The next leader has deleted it, perhaps before it was written.
         before = tier.copied_end
         await tier.update(catalog)
         return tier.copied_end > before
