@@ -87,17 +87,19 @@ class RemoteFiles:
         return block_count - len(numbers)
 
     @contextmanager
-    def checking(self, source: Source, suffix: str, *, forgets: bool = True) -> Iterator[None]:
-        """Turn an error in the content of an object into ObjectDamaged. With `forgets`, the segment is read again next time: it may be repaired."""
+    def checking(self, source: Source, suffix: str, *, block: int | None = None) -> Iterator[None]:
+        """Turn an error in the content of an object, or of one block, into ObjectDamaged. It is read again next time: it may be repaired."""
+        work = f"reading {source.key}{suffix}" + ("" if block is None else f" at byte {block * BLOCK_BYTES}")
         try:
             yield
         except (ValueError, CorruptMessage, UnsupportedForMessageFormat) as error:
-            for key in (MANIFEST, INDEXES, *range(source.segment.size_bytes // BLOCK_BYTES + 1)) if forgets else (MANIFEST,):
+            for key in (MANIFEST, INDEXES, *range(source.segment.size_bytes // BLOCK_BYTES + 1)) if block is None else (MANIFEST,):
                 self.cache.forget((source.key, key))
             offsets = f"{source.segment.start_offset} to {source.segment.end_offset - 1}"
             damage = ObjectDamaged(f"{source.key}{suffix}, which has the offsets {offsets}, can't be used: {error}")
-            self._archive.failed(f"reading {source.key}", damage)
+            self._archive.failed(work, damage)
             raise damage from None
+        self._archive.succeeded(work)
 
     async def _load_manifest(self, source: Source) -> tuple[Manifest, int]:
         content = await self._get(source.key + MANIFEST)
@@ -119,7 +121,7 @@ class RemoteFiles:
         start, end = number * BLOCK_BYTES, min((number + 1) * BLOCK_BYTES, source.segment.size_bytes)
         await self._archive.pace_fetch(end - start)
         content = await self._get(source.key + LOG, start=start, end=end)
-        with self.checking(source, LOG, forgets=False):
+        with self.checking(source, LOG, block=number):
             if len(content) != end - start:
                 raise ValueError(f"it is shorter than {source.segment.size_bytes} bytes")
             if manifest.checksums is not None and crc32c(content) != manifest.checksums.blocks[number]:

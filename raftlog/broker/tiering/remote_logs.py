@@ -83,7 +83,7 @@ class ArchivedLogs:
         if (part := self._known_part(partition, offset)) is not None:
             return part
         error = StoreError(f"offset {offset} is not on this broker, and {REMOTE_METADATA_TOPIC} names no segment with it")
-        self._archive.failed(f"reading {partition.name}", error)
+        self._archive.failed(f"reading {partition.name} at offset {offset}", error)
         raise error
 
     async def copied_end(self, partition: Partition) -> Offset | None:
@@ -110,6 +110,7 @@ class ArchivedLogs:
         if offset >= end_offset:
             return RemoteRecords(b"")
         part = await self._part(partition, offset)
+        self._archive.succeeded(f"reading {partition.name} at offset {offset}")
         source, end_offset = Source.of(remote_name(partition), part.segment), min(end_offset, part.end_offset)
         with self._files.checking(source, LOG):
             position = await self._first_with_record(partition, source, offset)
