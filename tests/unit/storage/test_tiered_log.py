@@ -1,0 +1,139 @@
+"""A log whose first records are only in the archive: its extracts, and losses of power while its local start moves."""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import random
+from collections.abc import Awaitable, Callable
+
+import pytest
+
+from raftlog.core.log.producers import ProducerStates
+from raftlog.errors import CorruptMessage, KafkaStorageError, StorageError
+from raftlog.protocol.batches import iterate_batches
+from raftlog.slices import at_once
+from raftlog.storage import extracts
+from raftlog.storage.extracts import Extract, RangeChanged, content_of, extract
+from raftlog.storage.handles import OpenFiles, PartitionDirectory
+from raftlog.storage.log import Log
+from raftlog.testing.simulation.memory_files import MemoryFiles
+from raftlog.testing.simulation.virtual_time import run
+from tests.seeds import seeds
+from tests.unit.storage.storage_helpers import NAME, T0, ManualClock, append, batch, config_of, new_log, read_whole
+
+CONFIG = {"remote_storage_enable": True, "segment_bytes": 1024}
+COUNT = 12
+EPOCHS = [(0, 0), (1, 5), (2, 10)]
+CRASHES = 6  # At each operation. Each keeps another part of what was not synced.
+
+
+async def filled(files: MemoryFiles) -> Log:
+    """Each record has a producer of its own, and three fill a segment."""
+    log = new_log(files, **CONFIG)
+    for offset in range(COUNT):
+        append(log, batch(bytes(230), timestamp_ms=T0 + offset, producer_id=offset, producer_epoch=0, base_sequence=0), epoch=offset // 5)
+    await log.flush()
+    return log
+
+
+async def after_each_power_loss(prepare: Callable[[MemoryFiles], Awaitable[Log]], work: Callable[[Log], Awaitable[object]]) -> list[Log]:
+    """Cut the power before each file operation of `work`, and after the last one. Return the logs that are then opened."""
+    logs = []
+    for count in itertools.count():
+        for seed in range(CRASHES):
+            files = MemoryFiles()
+            log, left = await prepare(files), iter(range(count))
+            recovery_point, is_done = log.flusher.recovery_point, False
+
+            def fail(operation: str, path: str, left=left) -> None:
+                if next(left, None) is None:
+                    raise StorageError("no power")
+
+            files.on_operation = fail
+            with contextlib.suppress(StorageError, KafkaStorageError):
+                await work(log)
+                is_done = True
+            files.on_operation = None
+            files.crash(random.Random(f"{count} {seed}"))
+            directory = PartitionDirectory(OpenFiles(files), log.directory)
+            logs.append(
+                await Log.open(directory, topic_partition=NAME, config=config_of(**CONFIG), clock=ManualClock(), recovery_point=recovery_point)
+            )
+        if is_done:
+            break
+    return logs
+
+
+def assert_knows_its_past(log: Log) -> None:
+    assert log.earliest_offset == 0
+    assert log.epochs.entries() == [entry for entry in EPOCHS if entry[1] < log.log_end_offset]
+    assert [offset for offset in range(COUNT) if log.producers.get(offset) is not None] == list(range(log.log_end_offset))
+
+
+def test_a_power_loss_while_segments_are_dropped_loses_no_producer_and_no_epoch() -> None:
+    async def drop_all(log: Log) -> None:
+        while len(log.segments) > 1:
+            assert await log.drop_oldest()
+
+    logs = run(after_each_power_loss(filled, drop_all))
+    assert {(log.log_start_offset, log.log_end_offset) for log in logs} == {(start, COUNT) for start in (0, 3, 6, 9)}
+    for log in logs:
+        assert_knows_its_past(log)
+
+
+def test_after_a_power_loss_a_log_has_continued_wholly_or_not_at_all() -> None:
+    async def empty(files: MemoryFiles) -> Log:
+        log = new_log(files, **CONFIG)
+        await log.flush()
+        return log
+
+    async def continue_at(log: Log) -> None:
+        assert await log.continue_at(7, EPOCHS, snapshot, is_wanted=lambda: True)
+        await log.flush()
+
+    snapshot = run(run(filled(MemoryFiles())).snapshot_at(7))
+    logs = run(after_each_power_loss(empty, continue_at))
+    assert {(log.log_start_offset, log.log_end_offset) for log in logs} == {(0, 0), (7, 7)}
+    for log in logs:
+        assert_knows_its_past(log)
+
+
+async def extract_of(log: Log, start: int, end: int) -> Extract:
+    producers = await log.producers_at(start)
+    return await extract(log, producers, start_offset=start, end_offset=end, segment_id=bytes(16), now_ms=T0, is_valid=lambda: True)
+
+
+@pytest.mark.parametrize("seed", seeds(20, short=5))
+def test_an_extract_has_the_batches_epochs_producers_and_indexes_of_its_range(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    chance = random.Random(seed)
+    for name in ("BLOCK_BYTES", "READ_BYTES", "INDEX_INTERVAL_BYTES"):
+        monkeypatch.setattr(extracts, name, chance.choice((100, 300, 700)))
+
+    async def main() -> None:
+        log = await filled(MemoryFiles())
+        start, end = sorted(chance.sample(range(COUNT + 1), 2))
+        batches = [bytes(content) for _, content in iterate_batches(await read_whole(log))][start:end]
+        segment, indexes, _ = found = await extract_of(log, start, end)
+        assert b"".join([block async for block in content_of(log, found, is_valid=lambda: True)]) == b"".join(batches)
+        assert (segment.start_offset, segment.end_offset, segment.max_timestamp_ms) == (start, end, T0 + end - 1)
+        for place, offset in enumerate(range(start, end)):
+            assert segment.epoch_at(offset) == offset // 5
+            assert indexes.position_for(place) in [sum(map(len, batches[:count])) for count in range(place + 1)]
+            assert indexes.relative_offset_for(T0 + offset) <= place
+        assert len(at_once(ProducerStates.from_snapshot(indexes.producers, end_offset=end, now_ms=0))) == end
+
+    run(main())
+
+
+def test_damage_on_the_disk_is_noticed_in_either_pass() -> None:
+    async def main() -> None:
+        log = await filled(MemoryFiles())
+        found = await extract_of(log, 0, 3)
+        log.segments.holding(0).file.write_at(400, [b"?"])
+        with pytest.raises(RangeChanged):
+            await anext(content_of(log, found, is_valid=lambda: True))
+        with pytest.raises(CorruptMessage):
+            await extract_of(log, 0, 3)
+
+    run(main())
