@@ -81,6 +81,8 @@ from tests.simulation.cluster.planting import MUTANTS, Mutant, around, mutant
 from tests.simulation.cluster.share_runs import run_sharing
 from tests.simulation.cluster.simulate import Outcome, run_plan
 from tests.simulation.cluster.standby_runs import run_unclean
+from tests.simulation.cluster.tiering import mutants as tiering_mutants  # noqa: F401 - registers its own bugs
+from tests.simulation.cluster.tiering import run as tiering
 
 __all__ = ["MUTANTS", "SEEDS_MAX", "Caught", "hunt"]
 
@@ -117,6 +119,8 @@ def hunt(planted: Mutant, *, first: int = 1, seeds_max: int = SEEDS_MAX, faults_
 
 
 def _run(planted: Mutant, seed: int, faults_until_s: float) -> Outcome:
+    if planted.needs_tiering:
+        return tiering.simulate(seed, faults_until_s=faults_until_s)
     if planted.needs_machines:
         return run_machines(seed)
     drawn = plan(seed, until_s=faults_until_s, windows=planted.needs_windows)

@@ -16,7 +16,7 @@ from raftlog.testing.simulation import virtual_time
 from raftlog.testing.simulation.schedule import draw_faults, every
 from tests.simulation.cluster import logged, plans
 from tests.simulation.cluster.checkers import Watch
-from tests.simulation.cluster.clients import EARLIEST, LATEST, Admin, Client, Gone, OutOfRange, Producer
+from tests.simulation.cluster.clients import EARLIEST, Admin, Client, Gone, OutOfRange, Producer
 from tests.simulation.cluster.copies import ORDERS, PARTITIONS, CommittedConsumer, Inspector, Writer
 from tests.simulation.cluster.directory_mover import DirectoryMover
 from tests.simulation.cluster.history import Recorder

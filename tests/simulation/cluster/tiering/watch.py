@@ -122,7 +122,9 @@ class TierWatch:
         self.dropped_count += start < local_start
         for batch in self.committed[name]:
             if self._starts[name] < batch.end <= local_start and batch not in archived:
-                self.report("deleted before its copy", f"node {node_id} deletes {name} below {local_start}, but the archive lacks offset {batch.start}")
+                self.report(
+                    "deleted before its copy", f"node {node_id} deletes {name} below {local_start}, but the archive lacks offset {batch.start}"
+                )
 
     def check_fetched(self, name: TopicPartition, offset: int, content: bytes) -> None:
         """A fetch returns the committed batches from its offset on, byte for byte and without a gap."""
