@@ -33,7 +33,7 @@ ADVICE: Final = {
     CLAIM: _Advice(
         "can't claim the archive",
         "Nothing is uploaded or deleted meanwhile. Either the store is down, or a restore or a copy of this cluster's directories has the "
-        "archive. In that case, stop the cluster that should not use it.",
+        "archive. In the second case, stop the cluster that should not use it.",
     ),
     DAMAGE: _Advice(
         "found a damaged object in the archive",
@@ -104,9 +104,10 @@ def _different(facts: Facts, reports: Reports) -> Iterator[Finding]:
 def _problems(reports: Reports) -> Iterator[Finding]:
     """Yield one finding for each kind of problem, or for each damaged object or partition. Brokers mostly have the same ones."""
     found: dict[tuple[str, str], dict[int, Problem]] = defaultdict(dict)
+    outages = {problem.error for report in reports.values() for problem in report.problems if problem.kind == OUTAGE}
     for node, report in reports.items():
         for problem in report.problems:
-            kind = problem.kind if problem.kind in ADVICE else OUTAGE
+            kind = problem.kind if problem.kind in ADVICE and problem.error not in outages else OUTAGE
             found[kind, problem.work if kind in (DAMAGE, PARTITION) else ""].setdefault(node, problem)
     for (kind, _), problems in found.items():
         first = next(iter(problems.values()))

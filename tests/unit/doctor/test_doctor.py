@@ -114,7 +114,12 @@ WRONG: dict[str, tuple[dict[str, Any], list[str]]] = {
                     strays=(Stray("orders-0", 2, "a/0/c.log"),),
                     filling=(Filling("/srv", GIB / HOUR_S),),
                 ),
-                2: ArchiveReport(url="s3://b/other", interval_ms=300_000, is_read_only=True, problems=(Problem("new", "reading", "it is down"),)),
+                2: ArchiveReport(
+                    url="s3://b/other",
+                    interval_ms=300_000,
+                    is_read_only=True,
+                    problems=(Problem("claim", "claiming", "it is down"), Problem("new", "reading", "no")),
+                ),
                 3: None,
             }
         },
