@@ -85,6 +85,14 @@ class _Commit(NamedTuple):
     marked_ms: int  # All markers were written by then.
 
 
+class _Owner(NamedTuple):
+    """What the coordinator's copy knows about a producer."""
+
+    transactional_id: str | None
+    known_ms: int  # The copy has all its records up to this time.
+    unknown: Rewind  # The markers of transactions that the copy lacks are not before this.
+
+
 def producers_of(batches: Iterable[bytes]) -> ProducerStates:
     """Return the transactional producers at the end of a log. Raises CorruptMessage."""
     producers = ProducerStates()
@@ -115,12 +123,18 @@ class LastTransactions:
         self._complete_ms = min((end.complete_ms for end in ends.values()), default=NEVER_MS)
         self._commits: list[_Commit] = []
         self._compacted: list[TornTransactions] = []  # Times in which an id may have had transactions whose records are gone.
-        self._owners: dict[ProducerId, tuple[str, int]] = {}  # The transactional id, and until when the copy has all its records.
+        self._owners: dict[ProducerId, _Owner] = {}
         times_ms = []
         for copy in coordinators:
             times_ms.append(copy.complete_ms)
             self._read(copy)
-        self._all_known_ms = min(times_ms, default=0)
+        known_ms = min(times_ms, default=0)
+        self._no_owner = _Owner(None, known_ms, Rewind(0, known_ms - SKEW_MS_MAX))
+        self._marked: dict[ProducerId, dict[TopicPartition, int]] = {}  # The latest time that the producer's last marker may have.
+        for partition, end in ends.items():
+            for producer_id, state in end.producers.all():
+                if state.coordinator_epoch != NO_COORDINATOR_EPOCH:
+                    self._marked.setdefault(producer_id, {})[partition] = state.last_timestamp_ms if state.transaction_start is None else end.cut_ms
 
     def _read(self, copy: CoordinatorCopy) -> None:
         last: dict[str, tuple[Transaction, int]] = {}
@@ -130,7 +144,8 @@ class LastTransactions:
             if state is None:
                 continue
             last[transactional_id] = state, gap_count
-            self._owners[state.producer_id] = transactional_id, copy.complete_ms
+            unknown = Rewind(state.epoch, max(copy.complete_ms, state.updated_ms) - SKEW_MS_MAX)
+            self._owners[state.producer_id] = _Owner(transactional_id, copy.complete_ms, unknown)
             if before is not None and before.state is State.PREPARE_COMMIT:
                 recent = commits.setdefault(transactional_id, deque())
                 recent.append(_Commit(transactional_id, before, state.updated_ms))
@@ -158,6 +173,11 @@ class LastTransactions:
                 continue
             if any(_has(self._ends[one], commit) is not _Has.YES for one in of_records if one in self._ends):
                 found[prepared.producer_id] = Rewind(prepared.epoch, prepared.updated_ms - SKEW_MS_MAX)
+        for producer_id, markers_ms in self._marked.items():
+            owner = self._owners.get(producer_id, self._no_owner)
+            is_later = any(one.topic == GROUP_METADATA_TOPIC and ms + SKEW_MS_MAX >= owner.known_ms for one, ms in markers_ms.items())
+            if is_later and (owner.known_ms or owner.transactional_id):  # If nothing is known, its groups would lose all their offsets.
+                found[producer_id] = min(found.get(producer_id, owner.unknown), owner.unknown)
         return found
 
     def torn(self, rewinds: Mapping[ProducerId, Rewind]) -> list[TornTransactions]:
@@ -189,17 +209,12 @@ class LastTransactions:
 
     def _torn_unknown(self, rewinds: Mapping[ProducerId, Rewind]) -> Iterator[TornTransactions]:
         """Yield the times for which the coordinator's records are missing: they were compacted, or written after its last copy."""
-        marked: dict[ProducerId, dict[TopicPartition, int]] = {}  # The latest time that the producer's last marker may have.
-        for partition, end in self._ends.items():
-            for producer_id, state in end.producers.all():
-                if state.coordinator_epoch != NO_COORDINATOR_EPOCH:
-                    marked.setdefault(producer_id, {})[partition] = state.last_timestamp_ms if state.transaction_start is None else end.cut_ms
         for times in self._compacted:
             whole_ms = min(self._complete_ms, rewinds.get(times.producer_id, Rewind(0, NEVER_MS)).timestamp_ms)
             if times.last_ms + SKEW_MS_MAX >= whole_ms:
-                yield replace(times, unknown=tuple(sorted(marked.get(times.producer_id, ()))))
-        for producer_id, markers_ms in marked.items():
-            name, known_ms = self._owners.get(producer_id, (None, self._all_known_ms))
+                yield replace(times, unknown=tuple(sorted(self._marked.get(times.producer_id, ()))))
+        for producer_id, markers_ms in self._marked.items():
+            name, known_ms, _ = self._owners.get(producer_id, self._no_owner)
             first_ms, last_ms = max(known_ms - SKEW_MS_MAX, 0), max(markers_ms.values()) + SKEW_MS_MAX
             if later := tuple(sorted(one for one, time_ms in markers_ms.items() if time_ms >= first_ms)):
                 yield TornTransactions(transactional_id=name, producer_id=producer_id, count=None, first_ms=first_ms, last_ms=last_ms, unknown=later)

@@ -144,11 +144,17 @@ def test_every_torn_transaction_is_listed_and_what_is_said_is_true(seed: int) ->
 
 
 @pytest.mark.parametrize("seed", seeds(1000, short=10, long=50))
-def test_no_group_is_ahead_of_its_records_and_version_2_is_judged_exactly(seed: int) -> None:
+def test_no_group_is_ahead_of_its_records(seed: int) -> None:
     model = Model(seed)
-    _, torn, present = restored(model, has_all_states=True)
+    _, _, present = restored(model)
     for commit in model.committed:
         assert OFFSETS not in present(commit) or present(commit) == set(commit.partitions)
+
+
+@pytest.mark.parametrize("seed", seeds(1000, short=10, long=50))
+def test_version_2_is_judged_exactly(seed: int) -> None:
+    model = Model(seed)
+    _, torn, present = restored(model, has_all_states=True)
     for producer_id in (number for number, version in enumerate(model.versions) if version == 2):
         entries = [one for one in torn if one.producer_id == producer_id and one.count]
         if not any(one.unknown for one in entries):
