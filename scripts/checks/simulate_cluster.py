@@ -58,9 +58,9 @@ class Totals:
 
 
 def name_of(outcome: Outcome) -> str:
-    if isinstance(outcome.plan, tiering.TieredPlan):
-        return f"seed {outcome.plan.seed} --tiered"
-    return f"seed {outcome.plan.seed}{' --operator' if isinstance(outcome.plan, OperatorPlan) else ''}{' --windows' if outcome.plan.windows else ''}"
+    plan = outcome.plan
+    options = {"--operator": isinstance(plan, OperatorPlan), "--tiered": plan.local_bytes is not None, "--windows": plan.windows}
+    return " ".join([f"seed {plan.seed}", *(option for option, is_set in options.items() if is_set)])
 
 
 def main() -> int:
@@ -78,14 +78,12 @@ def main() -> int:
         "--faults-until", type=float, default=FAULTS_UNTIL_S, metavar="S", help=f"virtual seconds of faults (default {FAULTS_UNTIL_S:g})"
     )
     parser.add_argument("--operator", action=argparse.BooleanOptionalAction, help="only the runs with an operator, or only the others")
-    parser.add_argument("--tiered", action="store_true", help="only runs with tiered topics and a store that fails")
+    parser.add_argument("--tiered", action="store_true", help="the topics are tiered, and their store fails, too")
     parser.add_argument("--windows", action="store_true", help="files follow the rules of Windows, and a virus scanner holds them briefly")
     parser.add_argument("--trace", action="store_true", help="print the trace of each run")
     parser.add_argument("--shrink", action="store_true", help="reduce a failing run to the faults it needs, and print its trace")
     parser.add_argument("--mutants", nargs="*", metavar="NAME", help="plant these known bugs, or all; each must be caught")
     arguments = parser.parse_args()
-    if arguments.tiered and (arguments.operator or arguments.windows):
-        parser.error("--tiered can't be combined with --operator or --windows")
     logging.disable(logging.CRITICAL)  # Nodes log every fault. Problems are reported here.
     if arguments.mutants is not None:
         if unknown := set(arguments.mutants) - MUTANTS.keys():
@@ -108,7 +106,7 @@ def run_seeds(arguments: argparse.Namespace) -> int:
         if arguments.trace:
             print("\n".join(outcome.trace), flush=True)
         if outcome.problems and arguments.shrink:
-            run = tiering.run_plan if arguments.tiered else operating.run_plan if isinstance(outcome.plan, OperatorPlan) else run_plan
+            run = operating.run_plan if isinstance(outcome.plan, OperatorPlan) else tiering.run_plan if arguments.tiered else run_plan
             print(explain(shrink(outcome, run)), flush=True)
     print(totals.describe())
     return 1 if totals.failed else 0
@@ -117,9 +115,10 @@ def run_seeds(arguments: argparse.Namespace) -> int:
 def _outcomes(arguments: argparse.Namespace) -> Iterator[Outcome]:
     """Yield the outcomes in the order of the seeds."""
     kinds = (False, True) if arguments.operator is None else (arguments.operator,)
-    runs = [partial(operating.simulate if has_operator else simulate, windows=arguments.windows) for has_operator in kinds]
-    chosen = [tiering.simulate] if arguments.tiered else runs
-    tasks = (partial(run, seed, faults_until_s=arguments.faults_until) for seed in _seeds(arguments) for run in chosen)
+    runs = {True: partial(operating.simulate, is_tiered=arguments.tiered), False: partial(tiering.simulate if arguments.tiered else simulate)}
+    tasks = (
+        partial(runs[kind], seed, faults_until_s=arguments.faults_until, windows=arguments.windows) for seed in _seeds(arguments) for kind in kinds
+    )
     if arguments.jobs == 1:
         yield from map(_simulate, tasks)
         return

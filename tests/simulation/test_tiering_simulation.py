@@ -6,6 +6,7 @@ import pytest
 
 from tests.seeds import seeds
 from tests.simulation.cluster.mutants import MUTANTS, hunt
+from tests.simulation.cluster.operating import run as operating
 from tests.simulation.cluster.tiering.run import simulate
 
 pytestmark = pytest.mark.usefixtures("quiet")
@@ -17,8 +18,14 @@ SEEDS_MAX = 12
 @pytest.mark.parametrize("seed", seeds(1, 101, short=1, long=10))
 def test_both_tiers_survive_random_faults(seed: int) -> None:
     outcome = simulate(seed, faults_until_s=FAULTS_UNTIL_S)
-    assert not outcome.problems, f"scripts/simulate --tiered --seed {seed} --seeds 1 --faults-until {FAULTS_UNTIL_S:g}"
+    assert not outcome.problems, f"scripts/simulate --tiered --no-operator --seed {seed} --seeds 1 --faults-until {FAULTS_UNTIL_S:g}"
     assert outcome.kinds["segments that left a disk"], f"seed {seed}: nothing was only in the archive"
+
+
+@pytest.mark.parametrize("seed", seeds(1, 101, short=0, long=6))
+def test_both_tiers_survive_an_operator(seed: int) -> None:
+    outcome = operating.simulate(seed, faults_until_s=FAULTS_UNTIL_S, is_tiered=True)
+    assert not outcome.problems, f"scripts/simulate --tiered --operator --seed {seed} --seeds 1 --faults-until {FAULTS_UNTIL_S:g}"
 
 
 @pytest.mark.long

@@ -73,6 +73,7 @@ class Plan(schedule.Plan):
     windows: bool = False  # True if files follow the rules of Windows, and a virus scanner runs.
     min_isr: int = 1  # `min.insync.replicas` of topics without their own. With 2 any node may lose power at any time.
     machines: int = 0  # The nodes take turns on so many machines. With 0, they name none.
+    local_bytes: int | None = None  # `local.retention.bytes` of the topics. None: they are not tiered.
 
 
 def plan(seed: int, *, until_s: float = FAULTS_UNTIL_S, windows: bool = False) -> Plan:

@@ -16,6 +16,7 @@ from tests.simulation.cluster.operating.losses import Place
 from tests.simulation.cluster.operating.machines import MOUNTS, Machines, node_of
 from tests.simulation.cluster.operating.plans import OperatorPlan
 from tests.simulation.cluster.operating.traffic import Visitor
+from tests.simulation.cluster.tiering.plans import configs_of
 
 ORDERS: Final = "orders"  # Three replicas.
 PAIRS: Final = "pairs"  # Two replicas.
@@ -69,11 +70,12 @@ class Commands(Visitor):
         return None
 
     async def create(self, topic: str) -> None:
+        configs = {"min.insync.replicas": str(self._plan.min_isr)} | configs_of(self._plan)
         wanted = {
             "name": topic,
             "num_partitions": 1 if topic == SCRATCH else 2,
             "replication_factor": 2 if topic == PAIRS else 3,
-            "configs": [{"name": "min.insync.replicas", "value": str(self._plan.min_isr)}],
+            "configs": [{"name": name, "value": value} for name, value in configs.items()],
         }
         await self._send(f"create {topic}", ApiKey.CREATE_TOPICS, {"topics": [wanted], "timeout": REQUEST_MS_MAX})
 

@@ -12,7 +12,7 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Final, NamedTuple
 
-from tests.simulation.cluster.operating.segments import Content, Stored
+from tests.simulation.cluster.operating.segments import Content, Stored, records_in
 
 LOST: Final = "record lost"
 UNREADABLE: Final = "unreadable without consent"
@@ -47,6 +47,7 @@ class Losses:
         self.deceived: set[Place] = set()  # A copy of a running node's disk has stood in for it. No node can tell that from a crash.
         self.displaced: set[int] = set()  # A twin has registered in the place of these nodes. Elections could not see their real disks then.
         self.snapshot_epochs = Counter[str]()  # By partition: the last leader epoch in a loaded metadata snapshot that has no elections.
+        self.are_tiered = False  # Then a replica also stands for the records before its first segment.
         self.deleted_topics: set[uuid.UUID] = set()
         self.deleted_below: defaultdict[Place, int] = defaultdict(int)
 
@@ -80,12 +81,17 @@ class Losses:
         for node_id, content in self._disks():
             in_logs.update(value for name, values in content.logs.items() if node_id in self._replicas(*name) for value in values)
             aside.update(*content.aside.values())
+            for value, offset in self.acknowledged.items() if self.are_tiered else ():
+                name = self._sent[value][:2]
+                if offset < content.starts.get(name, 0) and node_id in self._replicas(*name):
+                    in_logs[value] += 1
         return in_logs, aside
 
-    def check(self, read: Mapping[Place, list[Stored]], *, are_elections_clean: bool) -> list[str]:
-        """Return the problems. `read` is what a consumer got from each partition."""
+    def check(self, read: Mapping[Place, list[Stored]], *, are_elections_clean: bool, objects: Mapping[str, bytes] | None = None) -> list[str]:
+        """Return the problems. `read` is what a consumer got from each partition. Records in the archive's `objects` count as set aside."""
         aside = [(node_id, path, values, content) for node_id, content in self._disks() for path, values in content.aside.items()]
         kept = set().union(*(values for _, _, values, _ in aside))
+        kept.update(record.value for key, content in (objects or {}).items() if key.endswith(".log") for record in records_in(content))
         out_of_reach = self._gone_from_logs.union(*(values for node_id, _, values, _ in aside if node_id in self.displaced))
         readable = {(place, record) for place, records in read.items() for record in records}
         wrong: defaultdict[tuple[str, Place], list[int]] = defaultdict(list)

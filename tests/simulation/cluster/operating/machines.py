@@ -50,6 +50,7 @@ class Machines(FragileCluster):
         self._plan = plan
         self._ports = dict(self._ports)
         self.losses = Losses(self.contents, self._replicas)
+        self.losses.are_tiered = plan.local_bytes is not None
         self.log_dirs: dict[int, tuple[str, ...]] = {}
         self.shelf: dict[tuple[int, str], Disk] = {}  # Disks that are not mounted now, by their machine and mount point.
         self.owners: dict[tuple[int, str], int] = {}  # Of disks that are mounted in another machine.

@@ -15,7 +15,7 @@ from raftlog.chaos.checking.histories import Verdict
 from raftlog.controller import controller
 from raftlog.core.metadata.image import MetadataImage, Partition
 from raftlog.core.metadata.replay import apply_in_slices
-from raftlog.ids import DIRECTORY_LOST, DIRECTORY_UNASSIGNED
+from raftlog.ids import DIRECTORY_LOST, DIRECTORY_UNASSIGNED, REMOTE_METADATA_TOPIC
 from raftlog.testing.simulation import virtual_time
 from tests.simulation.cluster import hangs, logged
 from tests.simulation.cluster.checkers import same_images
@@ -28,9 +28,11 @@ from tests.simulation.cluster.operating.segments import Stored
 from tests.simulation.cluster.operating.traffic import Reader, Writer
 from tests.simulation.cluster.plans import DURABLE, FAULTS_UNTIL_S
 from tests.simulation.cluster.simulate import RECOVERY_S_MAX, Outcome
+from tests.simulation.cluster.tiering import plans as tiering
 
 BY_ITSELF_S_MAX: Final = 30.0  # The cluster gets this long to elect leaders without consent, and a replaced process to stop.
 CONSENT_EVERY_S: Final = 5.0
+REMOTE_ONLY: Final = "replicas with records only in the archive"
 # After these events the cluster may be unable to prove that a replica is complete.
 DOUBTS: Final = frozenset(
     {
@@ -45,8 +47,9 @@ DOUBTS: Final = frozenset(
 )
 
 
-def simulate(seed: int, *, faults_until_s: float = FAULTS_UNTIL_S, windows: bool = False) -> Outcome:
-    return run_plan(plan(seed, until_s=faults_until_s, windows=windows))
+def simulate(seed: int, *, faults_until_s: float = FAULTS_UNTIL_S, windows: bool = False, is_tiered: bool = False) -> Outcome:
+    drawn = plan(seed, until_s=faults_until_s, windows=windows)
+    return run_plan(tiering.tiered(drawn) if is_tiered else drawn)
 
 
 def run_plan(plan: OperatorPlan) -> Outcome:
@@ -73,6 +76,7 @@ class Run:
 
     async def run(self) -> None:
         settings = {"min.insync.replicas": str(self._plan.min_isr)} | (DURABLE if self._plan.durable else {})
+        settings |= {} if self._plan.local_bytes is None else tiering.SETTINGS
         cluster = self._cluster = Machines(self._plan, settings)
         cluster.on_image = self._image_seen
         self._operator = Operator(cluster, self._plan)
@@ -84,9 +88,11 @@ class Run:
                 for task in self._writers.values():
                     task.cancel()
                 await asyncio.gather(*map(self._write_and_read, cluster.places()))
+                logs = [log for node in cluster.nodes.values() if node.logs is not None for log in node.logs.logs.values()]
+                self._operator.kinds += Counter(REMOTE_ONLY for log in logs if log.earliest_offset < log.log_start_offset)
         finally:
             cluster.wake_all()
-        cluster.failures += cluster.losses.check(self._read, are_elections_clean=self._are_elections_clean)
+        cluster.failures += cluster.losses.check(self._read, are_elections_clean=self._are_elections_clean, objects=cluster.store.objects)
 
     def replay(self, before: MetadataImage, records: Any, **options: Any) -> Generator[None, None, tuple[MetadataImage, Any]]:
         """Replay metadata for a node. Partitions that are added to an empty image come from a snapshot, which may lack their elections."""
@@ -158,6 +164,12 @@ class Run:
             await self._operator.attend()
             if all(map(cluster.is_current, cluster.node_ids)):
                 await self._commands.elect(self._leaderless(), UNCLEAN)
+                await self._elect_for_the_catalog()
+
+    async def _elect_for_the_catalog(self) -> None:
+        topic = self._cluster.newest.topics.get(REMOTE_METADATA_TOPIC)
+        if topic is not None and topic.partitions[0].leader < 0:
+            await self._commands.elect([Place(topic.name, 0, topic.topic_id)], UNCLEAN)
 
     def _leaderless(self) -> list[Place]:
         cluster = self._cluster

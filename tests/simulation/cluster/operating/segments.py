@@ -25,19 +25,20 @@ class Content(NamedTuple):
     """The values of the records on one disk."""
 
     logs: dict[tuple[str, int], set[bytes]]  # By topic and partition.
+    starts: dict[tuple[str, int], int]  # Where their first segments begin.
     aside: dict[str, set[bytes]]  # What replicas have truncated, by file.
     blamed_on_snapshot: dict[str, tuple[str, int]]  # Files of `aside` with that reason: their partition, and their first leader epoch.
 
 
 def content_of(files: Mapping[str, bytes]) -> Content:
     """Return what a disk holds. A log ends at its first damaged or missing batch. Internal topics are left out."""
-    content = Content({}, {}, {})
+    content = Content({}, {}, {}, {})
     ends: dict[tuple[str, int], int] = {}
     for path in sorted(path for path in files if not path.startswith("__")):
         if found := LOG.fullmatch(path):
             name = (found[1], int(found[2]))
             values = content.logs.setdefault(name, set())
-            ends.setdefault(name, int(path[-24:-4]))
+            ends.setdefault(name, content.starts.setdefault(name, int(path[-24:-4])))
             for record in records_in(files[path]):
                 if record.offset == ends[name]:
                     values.add(record.value)

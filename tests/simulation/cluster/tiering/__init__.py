@@ -1,6 +1,7 @@
 """Runs with tiered topics, a tiny local retention, and a store that fails.
 
 run.py       one run with random faults: begin here
+plans.py     its settings and the faults of its store, also for the runs with an operator
 watch.py     the checkers of the two tiers
 stored.py    reads batches, objects and `__remote_log_metadata` without raftlog's code
 scenes.py    a cluster that a test leads step by step

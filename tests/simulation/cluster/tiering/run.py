@@ -13,16 +13,15 @@ from raftlog.ids import TopicPartition
 from raftlog.network.peers import PeerUnreachable
 from raftlog.protocol.messages import ApiKey, Fields
 from raftlog.testing.simulation import virtual_time
-from raftlog.testing.simulation.schedule import draw_faults, every
 from tests.simulation.cluster import logged, plans
 from tests.simulation.cluster.checkers import Watch
 from tests.simulation.cluster.clients import EARLIEST, Admin, Client, Gone, OutOfRange, Producer
 from tests.simulation.cluster.copies import ORDERS, PARTITIONS, CommittedConsumer, Inspector, Writer
 from tests.simulation.cluster.directory_mover import DirectoryMover
 from tests.simulation.cluster.history import Recorder
-from tests.simulation.cluster.nemesis import STORE_FAULTS
 from tests.simulation.cluster.reassigner import Reassigner
 from tests.simulation.cluster.simulate import RECOVERY_S_MAX, Outcome, Run
+from tests.simulation.cluster.tiering.plans import SETTINGS, configs_of, tiered
 from tests.simulation.cluster.tiering.watch import METADATA, TierWatch
 
 CAPPED: Final = "capped"
@@ -30,39 +29,17 @@ CAPPED_BYTES: Final = 1500
 TRIMMED: Final = "trimmed"
 RETENTION_BYTES: Final = {ORDERS: -1, CAPPED: CAPPED_BYTES, TRIMMED: -1}
 PLACES: Final = (*(TopicPartition(ORDERS, number) for number in range(PARTITIONS)), TopicPartition(CAPPED, 0), TopicPartition(TRIMMED, 0))
-SETTINGS: Final = {
-    "archive.url": "/archive",
-    "archive.interval.ms": "3000",
-    "log.retention.check.interval.ms": "1000",
-    "remote.fetch.max.wait.ms": "300",
-}
-TIERED: Final = {"remote.storage.enable": "true", "segment.bytes": "1024", "min.insync.replicas": "2"}
 OUTAGE: Final = "failed, and is tried again"
 NO_OUTAGE: Final = ("names no segment", "the log on this broker is damaged")
 
 
-@dataclasses.dataclass(frozen=True, slots=True)
-class TieredPlan(plans.Plan):
-    local_bytes: int = 0  # `local.retention.bytes`.
-
-
-def plan(seed: int, *, until_s: float = plans.FAULTS_UNTIL_S) -> TieredPlan:
-    """Return the usual plan of a seed, with faults of the store. Half of the time the store works, so that segments leave the disks."""
-    usual, chance = plans.plan(seed, until_s=until_s), random.Random(f"{seed} tiering")
-    of_store = draw_faults(chance, [(kind, 1, every) for kind in STORE_FAULTS], [], until_s=until_s)
-    faults = [*usual.faults, *(dataclasses.replace(fault, for_s=round(fault.for_s / 3, 3)) for fault in of_store)]
-    fields = {field.name: getattr(usual, field.name) for field in dataclasses.fields(usual)}
-    fields |= {"faults": tuple(sorted(faults, key=lambda fault: fault.at_s)), "permissions": False, "sharing": False}
-    return TieredPlan(**fields, local_bytes=chance.choice((0, 0, 400, 1000)))
-
-
-def run_plan(drawn: TieredPlan) -> Outcome:
+def run_plan(drawn: plans.Plan) -> Outcome:
     outcome = virtual_time.run(TieredRun(drawn).run())
     return dataclasses.replace(outcome, problems=tuple(problem for problem in outcome.problems if not is_outage(problem)))
 
 
-def simulate(seed: int, *, faults_until_s: float = plans.FAULTS_UNTIL_S) -> Outcome:
-    return run_plan(plan(seed, until_s=faults_until_s))
+def simulate(seed: int, *, faults_until_s: float = plans.FAULTS_UNTIL_S, windows: bool = False) -> Outcome:
+    return run_plan(dataclasses.replace(tiered(plans.plan(seed, until_s=faults_until_s, windows=windows)), permissions=False, sharing=False))
 
 
 def is_outage(problem: str) -> bool:
@@ -123,7 +100,6 @@ class Trimmer(Client):
 
 class TieredRun(Run):
     settings = tuple(SETTINGS.items())
-    _plan: TieredPlan
 
     async def _run_cluster(self, watch: Watch) -> None:
         loop, cluster = asyncio.get_running_loop(), self._cluster
@@ -132,7 +108,7 @@ class TieredRun(Run):
         await cluster.wait_until_ready()
         admin, tiers = Admin(*self._client("admin")), TierWatch(cluster, RETENTION_BYTES)
         for topic, size_bytes in RETENTION_BYTES.items():
-            configs = TIERED | {"local.retention.bytes": str(self._plan.local_bytes), "retention.bytes": str(size_bytes)}
+            configs = configs_of(self._plan) | {"min.insync.replicas": "2", "retention.bytes": str(size_bytes)}
             await admin.create_topic(topic, partitions=PARTITIONS if topic == ORDERS else 1, replicas=3, configs=configs)
         mover = Reassigner(cluster, watch.moves, self._client("mover"), partitions=[*PLACES, METADATA])
         mover.replicas_min = 3  # Otherwise the brokers add replicas to their own topic.

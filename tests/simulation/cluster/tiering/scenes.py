@@ -23,7 +23,8 @@ from tests.simulation.cluster.clients import Client, Gone
 from tests.simulation.cluster.fragile import FragileCluster
 from tests.simulation.cluster.history import Recorder
 from tests.simulation.cluster.records import committed_in
-from tests.simulation.cluster.tiering.run import SETTINGS, is_outage
+from tests.simulation.cluster.tiering.plans import SETTINGS
+from tests.simulation.cluster.tiering.run import is_outage
 from tests.simulation.cluster.tiering.stored import segments_in
 from tests.simulation.cluster.transactional import TransactionalProducer
 
