@@ -33,6 +33,9 @@ class ArchiveSettings(StreamsSettings):
     archive_exclude_topics: tuple[str, ...] = setting(
         (), "Topics whose records are not archived unless they are tiered: names or patterns like tmp-*, comma-separated.", _CLUSTER_WIDE
     )
+    archive_schemas_topics: tuple[str, ...] = setting(
+        ("_schemas",), "The topics of schema registries, comma-separated. They are archived at once, and before all other records.", _CLUSTER_WIDE
+    )
     archive_deleted_topics_retention_ms: Long = setting(
         604800000, "A deleted topic stays in the archive for this time. -1: for ever.", _CLUSTER_WIDE, minimum=-1
     )

@@ -30,6 +30,7 @@ from raftlog.server.metrics.loop_watch import LoopWatch
 from raftlog.storage import checkpoints, inventory
 from raftlog.storage.manager import LogManager
 
+UPLOADS_TIMEOUT_MS: Final = 2_500  # For the last uploads to the archive, which give up by themselves before that.
 PARTS_CLOSE_TIMEOUT_MS: Final = 3_000  # The limit for all parts except the logs. Before that, handing over leadership takes up to LEAVE_TIMEOUT_MS.
 LOGS_CLOSE_TIMEOUT_MS: Final = (
     600_000  # Flushing thousands of logs to a slow disk takes time. If it is cut short, the next start has to check them all.
@@ -197,6 +198,8 @@ class Node:
         """Shut down cleanly: hand over leadership, flush the logs and mark them clean. The time for this is limited."""
         self._stopping = True
         if self.broker is not None and not self.failed.done():
+            if self.broker.tiering is not None:
+                await Closing(timeout_ms=UPLOADS_TIMEOUT_MS).take(("last uploads to the archive", self.broker.tiering.finish))
             await Closing(timeout_ms=LEAVE_TIMEOUT_MS).take(("handing leadership over", self.broker.leave))
         await self._close_parts(Closing(timeout_ms=PARTS_CLOSE_TIMEOUT_MS))
         if self.logs is not None:

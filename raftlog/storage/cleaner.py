@@ -133,7 +133,7 @@ class LogCleaner:
             cleaned_offset=self._logs.cleaned_offsets.get(name, log.log_start_offset),
             stable_offset=stable_offset,
             now_ms=self._environment.clock.trusted_wall_ms(),
-            may_purge=self._is_everywhere(name),
+            may_purge=self._is_everywhere(name) and not log.keeps_tombstones,
         )
         is_due = dirt.dirty_bytes > 0 and (dirt.is_overdue or dirt.ratio > log.config.min_cleanable_dirty_ratio)
         return dirt if is_due or (dirt.may_purge and log in self._postponed) else None

@@ -7,6 +7,7 @@ only copy. The second pass sends the bytes, and compares their checksums with th
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections.abc import AsyncIterator, Callable, Generator
 from typing import Final, NamedTuple
 
@@ -15,7 +16,7 @@ from raftlog.core.log.producers import ProducerStates
 from raftlog.core.tiering.objects import ABORTED_ENTRY, BLOCK_BYTES, OFFSET_ENTRY, TIME_ENTRY, Indexes
 from raftlog.core.tiering.segments import RemoteSegment
 from raftlog.environment import Buffer
-from raftlog.errors import CorruptMessage, OffsetOutOfRange, RaftlogError
+from raftlog.errors import CorruptMessage, OffsetOutOfRange, RaftlogError, UnsupportedForMessageFormat
 from raftlog.ids import NO_LEADER_EPOCH, NO_TIMESTAMP, Offset
 from raftlog.protocol.batches import iterate_headers, verify
 from raftlog.protocol.checksum import crc32c
@@ -39,20 +40,37 @@ class Extract(NamedTuple):
     segment: RemoteSegment
     indexes: Indexes
     blocks: tuple[int, ...]  # The checksum of each block of the batches.
+    record_count: int
 
 
 async def extract(
-    log: Log, producers: ProducerStates, *, start_offset: Offset, end_offset: Offset, segment_id: bytes, now_ms: int, is_valid: Callable[[], bool]
+    log: Log,
+    producers: ProducerStates,
+    *,
+    start_offset: Offset,
+    end_offset: Offset,
+    segment_id: bytes,
+    now_ms: int,
+    is_valid: Callable[[], bool],
+    size_bytes_max: int = sys.maxsize,
 ) -> Extract | None:
     """Describe the batches of a range of committed records. Return None if it has none.
 
     `producers` are as of `start_offset`, and are changed. `is_valid` must return False once the range may have been truncated. The segment
-    begins earlier if its first batch does, and ends earlier if its last batch would reach beyond the range.
+    begins earlier if its first batch does, and ends earlier if its last batch would reach beyond the range, or soon after `size_bytes_max`.
     Raises RangeChanged, KafkaStorageError, and CorruptMessage if the disk has a damaged batch.
     """
     scan = _Scan(producers, start_offset)
-    async for block in _blocks(_chunks(log, start_offset, end_offset, is_valid, scan.feed)):
-        scan.blocks.append(crc32c(block))
+
+    def feed(chunk: Buffer) -> Generator[None, None, Offset]:
+        offset = yield from scan.feed(chunk)
+        return offset if scan.size_bytes < size_bytes_max else end_offset
+
+    try:
+        async for block in _blocks(_chunks(log, start_offset, end_offset, is_valid, feed)):
+            scan.blocks.append(crc32c(block))
+    except UnsupportedForMessageFormat as error:
+        raise CorruptMessage(str(error)) from None
     if not scan.size_bytes:
         return None
     await in_slices(producers.forget(lambda producer_id, _: log.producers.get(producer_id) is None))
@@ -67,7 +85,7 @@ async def extract(
     scan.note_time()
     segment = RemoteSegment(segment_id, scan.start_offset, scan.end_offset, scan.size_bytes, scan.max_timestamp_ms, now_ms, epochs)
     indexes = Indexes(scan.offsets, scan.times, snapshot, format_checkpoint(history or epochs).encode(), scan.aborted)
-    return Extract(segment, indexes, tuple(scan.blocks))
+    return Extract(segment, indexes, tuple(scan.blocks), scan.record_count)
 
 
 async def content_of(log: Log, found: Extract, *, is_valid: Callable[[], bool]) -> AsyncIterator[Buffer]:
@@ -130,7 +148,7 @@ class _Scan:
     def __init__(self, producers: ProducerStates, start_offset: Offset) -> None:
         self.start_offset = self.end_offset = start_offset
         self.first_epoch = NO_LEADER_EPOCH
-        self.size_bytes = 0
+        self.size_bytes = self.record_count = 0
         self.max_timestamp_ms = self._noted_ms = NO_TIMESTAMP
         self.offsets, self.times, self.aborted = bytearray(), bytearray(), bytearray()
         self.blocks: list[int] = []
@@ -158,6 +176,7 @@ class _Scan:
                 if (aborted := self._producers.update(header, base_offset=header.base_offset, now_ms=0, marker=marker)) is not None:
                     self.aborted += ABORTED_ENTRY.pack(0, *aborted)
             self.size_bytes += size_bytes
+            self.record_count += header.record_count
             self.end_offset = last_offset + 1
             position, count = position + size_bytes, count + 1
             if count % BATCHES_PER_SLICE == 0:

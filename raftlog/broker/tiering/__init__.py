@@ -10,6 +10,12 @@ metadata_topic.py   reads and writes `__remote_log_metadata`, and keeps the cata
 tier.py             how far one replica is in the archive; its local retention
 uploads.py          a leader copies ranges of its log
 removals.py         a leader applies the retention, and deletes the segments that nobody needs
+copies.py           looks at each partition that this broker leads, and gives their copies turns
+led.py              how one such partition gets into the archive, and how far it is there
+copy.py             a leader keeps the copy of a partition that is not tiered
+schemas.py          keeps records out of the archive until it has their schemas
+progress.py         tells a later restore where the partitions begin and end
+status.py           describes how far one partition is in the archive
 remote_logs.py      serves fetches, searches by time and new followers
 remote_files.py     the objects of remote segments, checked and cached
 report.py           the state of the archive, for the doctor and the metrics

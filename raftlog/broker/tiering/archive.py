@@ -5,31 +5,26 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import AsyncIterable, AsyncIterator, Sequence
-from dataclasses import dataclass
 from typing import Final
 
 from raftlog.broker.tiering.claim import Claim
 from raftlog.broker.tiering.metadata_topic import MetadataTopic
 from raftlog.config.node import Settings
+from raftlog.core.replication.follower import backoff_ms
 from raftlog.core.replication.throttle import Throttle
 from raftlog.core.tiering.objects import INDEXES, LOG, MANIFEST, encode_objects
 from raftlog.core.tiering.segments import RemoteName
+from raftlog.core.tiering.status import Traffic
 from raftlog.environment import Buffer, Environment, ObjectStore
-from raftlog.errors import StoreError
+from raftlog.errors import CorruptMessage, StoreError
 from raftlog.storage.extracts import Extract
 
+PARTITIONS_PER_SLICE: Final = 50
+RETRY_MS_MAX: Final = 30_000  # After failed work. At most a tenth of `archive.interval.ms` is used.
+QUIET_FAILURES: Final = 2  # So many attempts in a row may fail without a report: leaders change now and then.
 PROBLEMS_MAX: Final = 100  # More are counted, but neither kept nor logged.
 
 logger = logging.getLogger(__name__)
-
-
-@dataclass(slots=True)
-class Traffic:
-    """The requests of one kind since the broker started."""
-
-    count: int = 0
-    size_bytes: int = 0
-    error_count: int = 0
 
 
 class Archive:
@@ -44,6 +39,7 @@ class Archive:
         self.topic = topic
         self.copies, self.fetches, self.deletes = Traffic(), Traffic(), Traffic()
         self.problems: dict[str, str] = {}
+        self.is_stopping = False  # Records do not wait for the interval any more.
         self._copy_throttle = Throttle(settings.remote_log_manager_copy_max_bytes_per_second, now_ms=self.clock.monotonic_ms())
         self._fetch_throttle = Throttle(settings.remote_log_manager_fetch_max_bytes_per_second, now_ms=self.clock.monotonic_ms())
 
@@ -51,6 +47,19 @@ class Archive:
         self.settings = settings
         self._copy_throttle.set_rate(settings.remote_log_manager_copy_max_bytes_per_second, now_ms=self.clock.monotonic_ms())
         self._fetch_throttle.set_rate(settings.remote_log_manager_fetch_max_bytes_per_second, now_ms=self.clock.monotonic_ms())
+
+    @property
+    def look_ms(self) -> float:
+        """The pause between two looks at the partitions."""
+        return min(self.settings.remote_log_manager_task_interval_ms, self.settings.archive_interval_ms / 10)
+
+    def retry_ms(self, failure_count: int) -> int:
+        """Return the monotonic time of the next attempt after so many failures in a row."""
+        wait_ms_max = min(RETRY_MS_MAX, self.settings.archive_interval_ms // 10)
+        return self.clock.monotonic_ms() + (failure_count and backoff_ms(failure_count, wait_ms_max=wait_ms_max))
+
+    def log_damaged(self, work: str, error: CorruptMessage) -> None:
+        self.failed(work, CorruptMessage(f"the log on this broker is damaged, so let another replica lead: {error}"))
 
     def failed(self, work: str, error: Exception) -> None:
         """Note a failure. It is logged once, however often the work is tried again."""
@@ -88,6 +97,7 @@ class Archive:
     async def put_checked(self, key: str, content: bytes) -> None:
         """Write a small object, and make sure that the store has it. Raises StoreError."""
         await self.store.put(key, content)
+        await self.claim.confirm()  # As in `put_segment`.
         await self._require_size(key, len(content))
 
     async def _require_size(self, key: str, size_bytes: int) -> None:

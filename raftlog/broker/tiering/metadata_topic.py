@@ -107,7 +107,7 @@ class MetadataTopic:
         topic = await self._topic()
         if topic.topic_id != self.catalog.topic_id:
             self._begin_again(topic)
-        ends = await self._offsets(topic, list(topic.partitions), LATEST_TIMESTAMP_MS)
+        ends = await self.offsets(topic, list(topic.partitions), LATEST_TIMESTAMP_MS)
         while not all([await self._read(topic, index, end_offset) for index, end_offset in ends.items()]):
             self._begin_again(topic)
         if self._unsaved_count >= max(SNAPSHOT_AFTER_RECORDS, sum(len(each.finished) for each in self.catalog.partitions.values()) // 10):
@@ -118,8 +118,8 @@ class MetadataTopic:
             logger.warning("%s no longer has the records that this broker has read: reading it again", REMOTE_METADATA_TOPIC)
         self.catalog, self._compared = Catalog(topic.topic_id), {}
 
-    async def _offsets(self, topic: Topic, indexes: Sequence[int], timestamp_ms: int) -> dict[int, Offset]:
-        """Ask the leaders. A new one refuses to name the end until its high watermark has all that its predecessor committed."""
+    async def offsets(self, topic: Topic, indexes: Sequence[int], timestamp_ms: int) -> dict[int, Offset]:
+        """Ask the leaders of any topic. A new one refuses to name the end until its high watermark has all that its predecessor committed."""
         asked: dict[NodeId, list[dict[str, int]]] = defaultdict(list)
         for index in indexes:
             item = {"partition_index": index, "current_leader_epoch": topic.partitions[index].leader_epoch, "timestamp": timestamp_ms}
@@ -141,7 +141,7 @@ class MetadataTopic:
             topics = [{"topic": topic.name, "topic_id": topic.topic_id, "partitions": [item]}]
             found = _check(await self._request(_leader(topic, index), ApiKey.FETCH, {**fields, "topics": topics})).responses[0].partitions[0]
             if found.error_code == ErrorCode.offset_out_of_range:
-                start_offset = (await self._offsets(topic, [index], EARLIEST_TIMESTAMP_MS))[index]
+                start_offset = (await self.offsets(topic, [index], EARLIEST_TIMESTAMP_MS))[index]
                 if start_offset <= position.offset:
                     return False
                 raise StoreError(f"its records below offset {start_offset} of partition {index} were deleted; restore the cluster from its archive")

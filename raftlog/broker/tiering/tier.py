@@ -9,6 +9,7 @@ from raftlog.core.replication.leader import LeaderState
 from raftlog.core.tiering.catalog import Catalog
 from raftlog.core.tiering.retention import PARTS_PER_SLICE
 from raftlog.core.tiering.segments import RemoteName, RemotePartition, RemoteSegment
+from raftlog.core.tiering.status import Stored
 from raftlog.core.tiering.waiting import Waiting
 from raftlog.ids import NO_TIMESTAMP, Offset
 from raftlog.storage.extracts import Extract
@@ -32,6 +33,7 @@ class Tier:
         self.retries: dict[str, tuple[int, int]] = {}  # For each kind of work: its failures in a row, and the monotonic time of the next attempt.
         self.pending: Extract | None = None  # An upload that has started, and is tried again after a failure.
         self.pending_for: LeaderState | None = None
+        self.counted: tuple[object, Stored, Stored] | None = None  # See status.py.
         self._basis: tuple[object, ...] = ()
 
     def _state(self, remote: RemotePartition) -> tuple[object, ...]:

@@ -7,7 +7,8 @@ that hangs holds up nothing else.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, Generator
+from contextlib import suppress
 from typing import Final
 
 from raftlog.background import BackgroundTasks, lasting
@@ -17,27 +18,31 @@ from raftlog.broker.cluster.controller_channel import ControllerRequests
 from raftlog.broker.cluster.metadata import MetadataFollower
 from raftlog.broker.replication.partition import Partition
 from raftlog.broker.replication.replicas import ReplicaManager
-from raftlog.broker.tiering.archive import Archive
+from raftlog.broker.tiering.archive import PARTITIONS_PER_SLICE, QUIET_FAILURES, Archive
 from raftlog.broker.tiering.claim import Claim
+from raftlog.broker.tiering.copies import Copies
 from raftlog.broker.tiering.keeper import Keeper
+from raftlog.broker.tiering.led import Mode
 from raftlog.broker.tiering.metadata_topic import MetadataTopic
+from raftlog.broker.tiering.progress import REPORTING, ProgressWriter
 from raftlog.broker.tiering.remote_files import RemoteFiles
 from raftlog.broker.tiering.remote_logs import ArchivedLogs
 from raftlog.broker.tiering.removals import Removals
+from raftlog.broker.tiering.schemas import SchemasFirst
+from raftlog.broker.tiering.status import status_of
 from raftlog.broker.tiering.tier import Tier, remote_name
 from raftlog.broker.tiering.uploads import Uploads
 from raftlog.config.node import Settings
-from raftlog.core.replication.follower import backoff_ms
 from raftlog.core.tiering.catalog import Catalog
+from raftlog.core.tiering.status import Status
 from raftlog.environment import Environment
 from raftlog.errors import CorruptMessage, KafkaStorageError, StorageError, StoreError
 from raftlog.ids import REMOTE_METADATA_TOPIC
 from raftlog.storage.manager import LogManager
 from raftlog.storage.stores.opening import open_store
 
-PARTITIONS_PER_SLICE: Final = 50
-RETRY_MS_MAX: Final = 30_000  # After failed work. At most a tenth of `archive.interval.ms` is used.
-QUIET_FAILURES: Final = 2  # So many rounds in a row may fail without a report: leaders of the topic change now and then.
+LAST_UPLOADS_MS: Final = 1500  # At a clean stop.
+LAST_PROGRESS_MS: Final = 500
 SYNCING: Final = f"reading {REMOTE_METADATA_TOPIC}"
 UPLOADING: Final = "uploading to the archive"
 TRIMMING: Final = "deleting local segments that are in the archive"
@@ -66,14 +71,17 @@ class Tiering:
         claim = Claim(store, cluster_id, clock=environment.clock, settings=settings, metadata=metadata, is_cut_off=lambda: replicas.is_cut_off)
         self.archive = Archive(environment, settings, store, claim, topic)
         self.files = RemoteFiles(self.archive)
-        self.uploads = Uploads(self.archive, self.files)
+        self._tiers: dict[Partition, Tier] = {}
+        schemas = SchemasFirst(self.archive, metadata)
+        self.uploads = Uploads(self.archive, self.files, schemas.wait)
+        self.copies = Copies(self.archive, replicas, self._tiers, schemas, self._disk_failed)
+        self.progress = ProgressWriter(self.archive, replicas, self.copies)
         self.removals = Removals(self.archive, replicas)
         self.keeper = Keeper(self.archive, self.removals, metadata, controller)
         self._replicas = replicas
-        self._tiers: dict[Partition, Tier] = {}
         self._busy: set[tuple[str, Tier]] = set()
         self._retention_ms = environment.clock.expiry_ms()  # When the retention was last applied.
-        self._background = BackgroundTasks()
+        self._background, self._work = BackgroundTasks(), BackgroundTasks()
         replicas.use_archive(ArchivedLogs(self.archive, self.files, self._tier_of))
 
     @property
@@ -83,11 +91,48 @@ class Tiering:
 
     def start(self) -> None:
         self._background.spawn(lasting(self._run, "tiered storage"))
+        self._background.spawn(lasting(self.copies.run, "looking for partitions to copy to the archive"))
+        if not self.archive.settings.archive_read_only:
+            self._background.spawn(lasting(self.copies.run_promptly, "looking for schemas to copy to the archive"))
+            self._background.spawn(lasting(self.progress.run, REPORTING))
         self.keeper.start(self._background)
 
+    def status(self) -> Generator[None, None, Status]:
+        """Return how far the partitions that this broker leads are in the archive. Works in slices, and asks nobody."""
+        archive, partitions = self.archive, []
+        for number, partition in enumerate(list(self._replicas.hosted()), 1):
+            if (copy := self.copies.of(partition)) is not None and copy.led.mode is not Mode.EXCLUDED:
+                partitions.append((yield from status_of(copy, archive.topic.catalog)))
+            if number % PARTITIONS_PER_SLICE == 0:
+                yield
+        return Status(
+            partitions=tuple(partitions), problems=dict(archive.problems), copies=archive.copies, fetches=archive.fetches, deletes=archive.deletes
+        )
+
+    async def finish(self) -> None:
+        """Before a clean stop, upload what is waiting. This takes two seconds at most."""
+        if not self.archive.claim.generation:  # It has never been allowed to write.
+            return
+        self.archive.is_stopping = True
+        with suppress(TimeoutError):
+            async with asyncio.timeout(LAST_UPLOADS_MS / 1000):
+                for _ in range(2):  # An upload that is under way may end before the last records.
+                    await self.copies.look_at_all()
+                    with suppress(StoreError):
+                        await self._look_at_all(await self.archive.topic.sync())
+                    await self.copies.work.wait()
+                    await self._work.wait()
+        self.archive.is_stopping = False
+        with suppress(TimeoutError, StoreError):
+            async with asyncio.timeout(LAST_PROGRESS_MS / 1000):
+                await self.progress.write()
+
     async def close(self) -> None:
-        self._background.cancel()
-        await self._background.wait()
+        groups = (self._background, self._work, self.copies.work)
+        for tasks in groups:
+            tasks.cancel()
+        for tasks in groups:
+            await tasks.wait()
         await self.archive.claim.close()
         await self.files.cache.close()
         await self.archive.topic.close()
@@ -109,7 +154,7 @@ class Tiering:
                 failure_count += 1
                 if failure_count > QUIET_FAILURES:
                     archive.failed(SYNCING, error)
-            await archive.clock.sleep_ms(min(archive.settings.remote_log_manager_task_interval_ms, archive.settings.archive_interval_ms / 10))
+            await archive.clock.sleep_ms(archive.look_ms)
 
     async def _look_at_all(self, catalog: Catalog) -> None:
         now_ms = self.archive.clock.expiry_ms()
@@ -127,7 +172,8 @@ class Tiering:
                     await self._look_at(self._tier_of(partition), catalog, applies_retention=applies_retention)
                 except (StorageError, KafkaStorageError) as error:
                     self._disk_failed(partition, error)
-        self._tiers = {partition: tier for partition, tier in self._tiers.items() if partition in seen}
+        for partition in self._tiers.keys() - seen:
+            del self._tiers[partition]
 
     async def _look_at(self, tier: Tier, catalog: Catalog, *, applies_retention: bool) -> None:
         partition, clock = tier.partition, self.archive.clock
@@ -143,7 +189,7 @@ class Tiering:
             self._begin(UPLOADING, tier, self.uploads.upload_all)
         if tier.may_trim(catalog, now_ms=clock.trusted_wall_ms()):
             self._begin(TRIMMING, tier, self._trim)
-        if self.removals.needless(tier, catalog.of(tier.name)):
+        if self.removals.needless(tier, catalog.of(tier.name)) and not self.copies.is_behind(tier):
             self._begin(REMOVING, tier, self.removals.remove_needless)
 
     async def _trim(self, tier: Tier) -> None:
@@ -166,7 +212,7 @@ class Tiering:
         """Begin a kind of work for a partition, unless it is under way, or has failed a moment ago."""
         if (kind, tier) not in self._busy and tier.retries.get(kind, (0, 0))[1] <= self.archive.clock.monotonic_ms():
             self._busy.add((kind, tier))
-            self._background.spawn(self._do(kind, tier, work), name=f"{kind} ({tier.name})")
+            self._work.spawn(self._do(kind, tier, work), name=f"{kind} ({tier.name})")
 
     async def _do(self, kind: str, tier: Tier, work: Callable[[Tier], Awaitable[None]]) -> None:
         archive, log = self.archive, tier.partition.log
@@ -180,11 +226,10 @@ class Tiering:
             if failure_count > QUIET_FAILURES:
                 archive.failed(kind, error)
         except CorruptMessage as error:
-            archive.failed(f"{kind} ({tier.name})", CorruptMessage(f"the log on this broker is damaged, so let another replica lead: {error}"))
+            archive.log_damaged(f"{kind} ({tier.name})", error)
         except (StorageError, KafkaStorageError) as error:
             if tier.partition.log is log:
                 self._disk_failed(tier.partition, error)
         finally:
             self._busy.discard((kind, tier))
-            pause_ms = failure_count and backoff_ms(failure_count, wait_ms_max=min(RETRY_MS_MAX, archive.settings.archive_interval_ms // 10))
-            tier.retries[kind] = (failure_count, archive.clock.monotonic_ms() + pause_ms)
+            tier.retries[kind] = (failure_count, archive.retry_ms(failure_count))

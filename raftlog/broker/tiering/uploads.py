@@ -20,7 +20,7 @@ from raftlog.core.log.producers import ProducerStates
 from raftlog.core.tiering import records
 from raftlog.core.tiering.objects import key_of
 from raftlog.core.tiering.segments import SegmentState
-from raftlog.errors import CorruptMessage, ObjectDamaged, ObjectMissing, UnsupportedForMessageFormat
+from raftlog.errors import ObjectDamaged, ObjectMissing
 from raftlog.ids import Offset
 from raftlog.storage.extracts import Extract, RangeChanged, content_of, extract
 from raftlog.storage.log import Log
@@ -32,8 +32,8 @@ DUE_SHARE: Final = 0.7  # Of `archive.interval.ms`. The rest is for the next loo
 class Uploads:
     """`before_upload` is awaited after the end of a range is chosen, and raises StoreError if the range must not be archived yet."""
 
-    def __init__(self, archive: Archive, files: RemoteFiles) -> None:
-        self.before_upload: Callable[[], Awaitable[None]] | None = None
+    def __init__(self, archive: Archive, files: RemoteFiles, before_upload: Callable[[], Awaitable[None]]) -> None:
+        self.before_upload = before_upload
         self._archive = archive
         self._files = files
         self._turns = asyncio.Semaphore(UPLOADS_MAX)
@@ -57,7 +57,7 @@ class Uploads:
         if len(later) > 1 and later[1].base_offset <= stable_offset:
             return later[1].base_offset
         since_ms = tier.stable.since_ms(start_offset)
-        is_due = since_ms is None or not 0 <= now_ms - since_ms < settings.archive_interval_ms * DUE_SHARE
+        is_due = self._archive.is_stopping or since_ms is None or not 0 <= now_ms - since_ms < settings.archive_interval_ms * DUE_SHARE
         return stable_offset if is_due else None
 
     async def upload_all(self, tier: Tier) -> None:
@@ -85,9 +85,8 @@ class Uploads:
             found = await self._extract(tier, log, end_offset, is_valid)
         if found is None:
             return False
-        if self.before_upload is not None:
-            await self.before_upload()
         tier.pending, tier.pending_for = found, leading
+        await self.before_upload()
         segment, node_id = found.segment, archive.settings.node_id
         if archive.topic.catalog.of(tier.name).state_of(segment.id) is None:
             await archive.topic.append(tier.name, [records.added(tier.name, segment, broker_id=node_id, has_aborted=len(found.indexes.aborted) > 0)])
@@ -113,18 +112,15 @@ class Uploads:
             await log.sync_later()  # Otherwise the archive could have records that a power loss takes from all replicas.
         while True:
             producers = await self._producers_at(tier, log, start_offset)
-            try:
-                found = await extract(
-                    log,
-                    producers,
-                    start_offset=start_offset,
-                    end_offset=end_offset,
-                    segment_id=archive.random.randbytes(16),
-                    now_ms=archive.clock.wall_ms(),
-                    is_valid=is_valid,
-                )
-            except UnsupportedForMessageFormat as error:
-                raise CorruptMessage(str(error)) from None
+            found = await extract(
+                log,
+                producers,
+                start_offset=start_offset,
+                end_offset=end_offset,
+                segment_id=archive.random.randbytes(16),
+                now_ms=archive.clock.wall_ms(),
+                is_valid=is_valid,
+            )
             bases, stable_offset = log.segments.bases, tier.partition.last_stable_offset
             if found is not None or end_offset >= stable_offset:
                 return found

@@ -159,7 +159,8 @@ def _strays(reports: Reports) -> Iterator[Finding]:
             f"{counted(count, 'remote segment')} of {listed(names, 'partition')} {verb(count, 'is', 'are')} not part of the log, "
             f"such as {strays[0].key}",
             "A former leader uploaded records that the log has lost since, for example in an unclean election. Consumers do not get them. "
-            "The retention deletes them with the log's own records of these offsets; to keep them, download the objects first.",
+            "The retention deletes them with the log's own records of these offsets, and those of a copy go after "
+            "archive.deleted.topics.retention.ms. To keep them, download the objects first.",
             (Fix("raftlog log dump FILE", "shows the records of a downloaded object that ends in .log"),),
             tuple(names),
         )

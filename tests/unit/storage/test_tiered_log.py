@@ -114,7 +114,7 @@ def test_an_extract_has_the_batches_epochs_producers_and_indexes_of_its_range(se
         log = await filled(MemoryFiles())
         start, end = sorted(chance.sample(range(COUNT + 1), 2))
         batches = [bytes(content) for _, content in iterate_batches(await read_whole(log))][start:end]
-        segment, indexes, _ = found = await extract_of(log, start, end)
+        segment, indexes, *_ = found = await extract_of(log, start, end)
         assert b"".join([block async for block in content_of(log, found, is_valid=lambda: True)]) == b"".join(batches)
         assert (segment.start_offset, segment.end_offset, segment.max_timestamp_ms) == (start, end, T0 + end - 1)
         for place, offset in enumerate(range(start, end)):

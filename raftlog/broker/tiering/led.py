@@ -1,0 +1,119 @@
+"""How one partition that this broker leads gets into the archive, and how far it is there. Nothing here needs the store or the catalog."""
+
+from __future__ import annotations
+
+import enum
+import math
+from collections.abc import Mapping
+from fnmatch import fnmatchcase
+
+from raftlog.broker.replication.partition import Partition
+from raftlog.broker.replication.replicas import ReplicaManager
+from raftlog.broker.tiering.archive import Archive
+from raftlog.broker.tiering.tier import Tier, remote_name
+from raftlog.config.node import Settings
+from raftlog.core.tiering.copies import Head
+from raftlog.core.tiering.waiting import Waiting
+from raftlog.ids import INTERNAL_TOPICS, Offset, TopicName
+
+
+class Mode(enum.Enum):
+    """How new records get into the archive."""
+
+    TIERED = enum.auto()
+    COPIED = enum.auto()
+    EXCLUDED = enum.auto()
+
+
+def is_excluded(topic: TopicName, settings: Settings) -> bool:
+    """Only its exact name excludes a topic of coordinators or of schemas, so that `*` leaves those in the archive."""
+    if topic in INTERNAL_TOPICS or topic in settings.archive_schemas_topics:
+        return topic in settings.archive_exclude_topics
+    return any(fnmatchcase(topic, pattern) for pattern in settings.archive_exclude_topics)
+
+
+class Led:
+    """A partition in one leader epoch. `assumed_ms` is the wall time since when the records from before are taken to have waited."""
+
+    def __init__(self, archive: Archive, replicas: ReplicaManager, tiers: Mapping[Partition, Tier], partition: Partition, *, assumed_ms: int) -> None:
+        assert partition.leading is not None
+        self.partition = partition
+        self.leading = partition.leading
+        self.name = remote_name(partition)
+        self.head: Head | None = None  # That of its copy, if it is whole and part of this log.
+        self.committed = Waiting(None)
+        self._archive = archive
+        self._replicas = replicas
+        self._tiers = tiers
+        self._assumed_ms = assumed_ms
+        self._sure_ms = 0  # The last wall time at which no other broker can have led.
+        self._settings: Settings | None = None
+        self._is_excluded = False
+
+    @property
+    def is_current(self) -> bool:
+        return self.partition.leading is self.leading
+
+    @property
+    def is_sure(self) -> bool:
+        """True if no other broker can lead by now."""
+        return self.is_current and not self._replicas.is_cut_off
+
+    @property
+    def has_schemas(self) -> bool:
+        return self.name.topic in self._archive.settings.archive_schemas_topics
+
+    @property
+    def mode(self) -> Mode:
+        """Schemas are copied even if they are tiered, because the other uploads wait for that copy."""
+        config, settings = self.partition.log.config, self._archive.settings
+        if settings is not self._settings:
+            self._settings, self._is_excluded = settings, is_excluded(self.name.topic, settings)
+        if config.remote_storage_enable and not config.remote_log_copy_disable and (self._is_excluded or not self.has_schemas):
+            return Mode.TIERED
+        return Mode.EXCLUDED if self._is_excluded else Mode.COPIED
+
+    @property
+    def tier(self) -> Tier | None:
+        return self._tiers.get(self.partition) if self.partition.log.config.remote_storage_enable else None
+
+    @property
+    def copied_end(self) -> Offset:
+        return 0 if self.head is None else self.head.end_offset
+
+    def tiered_end(self) -> Offset:
+        """Return the offset below which all records are deleted or in remote segments, as far as is known."""
+        tier = self.tier
+        return max(self.partition.log.log_start_offset, 0 if tier is None else tier.copied_end)
+
+    def archived_end(self) -> Offset:
+        return max(self.tiered_end(), self.copied_end)
+
+    def note_time(self) -> None:
+        """Note how far the log is now."""
+        now_ms = self._archive.clock.wall_ms()
+        if self.is_current:
+            self.committed.note(self.leading.high_watermark, now_ms=now_ms)
+        if self.is_sure:
+            self._sure_ms = now_ms
+
+    def complete_ms(self, end_offset: Offset) -> int:
+        """Return the last known wall time at which no leader had committed a record from `end_offset` on, or 0."""
+        since_ms = self.committed.since_ms(end_offset) if end_offset >= self.leading.epoch_start_offset else None
+        return max(min(since_ms or 0, self._sure_ms), 0 if self.head is None else self.head.complete_ms)
+
+    def unarchived_ms(self) -> int:
+        """Return for how long committed records have been waiting for the archive, at most."""
+        end_offset = self.archived_end()
+        if end_offset >= self.partition.high_watermark:
+            return 0
+        since_ms = self.committed.since_ms(end_offset) or (0 if self.head is None else self.head.complete_ms) or self._assumed_ms
+        return max(1, self._archive.clock.wall_ms() - since_ms)
+
+    def bytes_from(self, offset: Offset) -> int:
+        """Return about how many bytes the log has from an offset on. The records of a segment are taken to have one size."""
+        log = self.partition.log
+        first, *later = log.segments.from_offset(offset)
+        end_offset = later[0].base_offset if later else log.log_end_offset
+        share = min(1, max(0, end_offset - offset) / max(1, end_offset - first.base_offset))
+        return math.ceil(first.size_bytes * share) + sum(segment.size_bytes for segment in later)

@@ -1,0 +1,96 @@
+"""Tells a later restore where the partitions of this broker begin, and how far they are archived. See `core/tiering/progress.py`."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+from raftlog.broker.replication.partition import Partition
+from raftlog.broker.replication.replicas import ReplicaManager
+from raftlog.broker.tiering.archive import PARTITIONS_PER_SLICE, QUIET_FAILURES, Archive
+from raftlog.broker.tiering.copies import Copies
+from raftlog.broker.tiering.led import Mode, is_excluded
+from raftlog.core.tiering.envelope import pack
+from raftlog.core.tiering.progress import PROGRESS, VERSION, Entry, Progress, parse_key, progress_key
+from raftlog.errors import StoreError
+from raftlog.ids import NO_NODE, REMOTE_METADATA_TOPIC
+
+REPORTING: Final = "writing this broker's progress to the archive"
+WRITES_PER_INTERVAL: Final = 3
+WRITES_PER_INTERVAL_MAX: Final = 60  # When records were deleted, or this broker leads other partitions.
+OBJECTS_KEPT: Final = 3
+
+
+class ProgressWriter:
+    def __init__(self, archive: Archive, replicas: ReplicaManager, copies: Copies) -> None:
+        self._archive = archive
+        self._replicas = replicas
+        self._copies = copies
+        self._writing = asyncio.Lock()
+        self._generation = 0
+        self._counters: list[int] = []  # Those of the objects that this broker may have written in this generation, in order.
+        self._written_ms: int | None = None
+
+    async def run(self) -> None:
+        archive, failure_count = self._archive, 0
+        while True:
+            await archive.clock.sleep_ms(archive.look_ms)
+            count = WRITES_PER_INTERVAL_MAX if self._copies.has_news or self._generation != archive.claim.generation else WRITES_PER_INTERVAL
+            pause_ms = archive.settings.archive_interval_ms / count - archive.look_ms
+            if self._written_ms is not None and archive.clock.monotonic_ms() - self._written_ms < pause_ms:
+                continue
+            try:
+                await self.write()
+                failure_count = 0
+                archive.succeeded(REPORTING)
+            except StoreError as error:
+                failure_count, self._copies.has_news = failure_count + 1, True
+                if failure_count > QUIET_FAILURES:
+                    archive.failed(REPORTING, error)
+
+    async def write(self) -> None:
+        """Raises StoreError."""
+        async with self._writing:
+            archive, node_id = self._archive, self._archive.settings.node_id
+            self._written_ms = archive.clock.monotonic_ms()
+            generation = (await archive.claim.confirm()).generation
+            if generation != self._generation:
+                found = [parse_key(stored.key) async for stored in archive.store.list(PROGRESS)]
+                self._generation, self._counters = generation, sorted(each[2] for each in found if each and each[:2] == (generation, node_id))
+            self._copies.has_news = False
+            progress = Progress(generation=generation, node_id=node_id, written_ms=archive.clock.wall_ms(), entries=await self._entries())
+            counter = max(progress.written_ms, 1 + max(self._counters, default=0))
+            try:
+                await archive.put_checked(progress_key(generation=generation, node_id=node_id, counter=counter), pack(progress, version=VERSION))
+            except StoreError:
+                self._generation = 0  # The object may be there, so the next attempt lists them.
+                raise
+            self._counters.append(counter)
+            if old := self._counters[:-OBJECTS_KEPT]:
+                await archive.store.delete([progress_key(generation=generation, node_id=node_id, counter=each) for each in old])
+                del self._counters[: len(old)]
+
+    async def _entries(self) -> list[Entry]:
+        entries = []
+        for number, partition in enumerate(list(self._replicas.hosted()), 1):
+            if (entry := self._entry(partition)) is not None:
+                entries.append(entry)
+            if number % PARTITIONS_PER_SLICE == 0:
+                await asyncio.sleep(0)
+        return entries
+
+    def _entry(self, partition: Partition) -> Entry | None:
+        """The replicas of a partition without a leader report its start, because the objects of its last leader are deleted in time."""
+        log, (topic, index) = partition.log, partition.name
+        if (copy := self._copies.of(partition)) is not None:
+            if copy.led.mode is Mode.EXCLUDED and not log.config.remote_storage_enable:
+                return None
+            copy.led.note_time()
+            end_offset = copy.led.archived_end()
+            offsets = (log.earliest_offset, partition.high_watermark, end_offset)
+            return Entry(partition.topic_id, index, partition.leader_epoch, *offsets, copy.led.complete_ms(end_offset))
+        if partition.following is None or partition.following.leader != NO_NODE or topic == REMOTE_METADATA_TOPIC:
+            return None
+        if is_excluded(topic, self._archive.settings) and not log.config.remote_storage_enable:
+            return None
+        return Entry(partition.topic_id, index, log.epochs.latest_epoch, log.earliest_offset, partition.high_watermark, log.earliest_offset, 0)
