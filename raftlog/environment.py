@@ -265,7 +265,10 @@ class ObjectStore(Protocol):
         """Write a small object. An existing one is replaced."""
 
     async def put_parts(self, key: str, parts: AsyncIterable[Buffer]) -> None:
-        """Write a large object with bounded memory. If `parts` raises an error, so does this, and no object appears."""
+        """Write a large object with bounded memory. If `parts` raises an error, so does this, and no object appears.
+
+        The store may keep a part until it is written, so its buffer must not be used again.
+        """
 
     async def create(self, key: str, content: Buffer) -> bool:
         """Write a small object, unless it exists. Of several callers at most one gets True."""

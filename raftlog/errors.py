@@ -52,7 +52,7 @@ class StoreError(RaftlogError):
 
 
 class ObjectMissing(StoreError):
-    """An object was not found. So is every object of a bucket that is missing, or of a drive that is not mounted."""
+    """An object was not found. So is every object of a drive that is not mounted, if its empty directory is there."""
 
 
 class ObjectDamaged(StoreError):

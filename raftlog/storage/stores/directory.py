@@ -1,22 +1,30 @@
-"""An object store in a directory, such as a network drive. Each object is a file, which appears by a rename when it is on disk."""
+"""An object store in a directory, such as a network drive. Each object is a file that only its owner can read."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
 import os
-import uuid
 from collections.abc import AsyncIterable, AsyncIterator, Callable, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import BinaryIO, Final, TypeVar
 
 from raftlog.environment import Buffer, StoredObject
 from raftlog.errors import ObjectMissing, StoreError
-from raftlog.system.files import sync_directory
+from raftlog.storage.stores.drafts import DRAFTS, Draft, sync_folder
+from raftlog.storage.stores.keys import checked_key, checked_prefix
+from raftlog.storage.stores.threads import Threads
+from raftlog.system.files import native_path, open_file, patiently
 
-THREADS_MAX: Final = 16  # They are the store's own, so that a drive that hangs does not stop the log directories.
-TEMPORARY: Final = ".tmp"
+KEYS_PER_SLICE: Final = 200
+TIDY_INTERVAL_S: Final = 3600
+
+# Drives and file managers make these. Other names that begin with a dot are listed, because the name of a topic may do so.
+_OTHER_FOLDERS: Final = frozenset(
+    {DRAFTS, "lost+found", "System Volume Information", "$RECYCLE.BIN", "#recycle", "@eaDir", ".snapshot", ".zfs", ".Trashes", ".fseventsd"}
+)
+_OTHER_FILES: Final = ("._", ".DS_Store", ".nfs", ".smb", "Thumbs.db", "desktop.ini")
 
 _Result = TypeVar("_Result")
 
@@ -25,101 +33,118 @@ class DirectoryStore:
     """The root must exist. It is never created here, because it may be a drive that is not mounted."""
 
     def __init__(self, root: str) -> None:
-        self._root = Path(root)
-        self._threads = ThreadPoolExecutor(THREADS_MAX, "archive")
+        self._name = root
+        self._root = Path(native_path(root))
+        self._threads = Threads()
+        self._tidy_s = 0.0  # When abandoned drafts are next looked for, by the clock of the event loop.
 
-    async def _run(self, key: str, action: Callable[[Path], _Result]) -> _Result:
-        path = self._root / key
+    async def _run(self, key: str, action: Callable[[], _Result]) -> _Result:
         try:
-            return await asyncio.get_running_loop().run_in_executor(self._threads, action, path)
-        except FileNotFoundError:
-            raise ObjectMissing(f"{path} is missing") from None
+            return await self._threads.run(partial(self._in_root, action))
         except OSError as error:
-            raise StoreError(f"{path}: {error.strerror or error}") from None
+            raise StoreError(f"{os.path.join(self._name, key)}: {error.strerror or error}") from None
 
-    def _make_parents(self, path: Path) -> None:
-        for parent in reversed(path.relative_to(self._root).parents[:-1]):
-            with contextlib.suppress(FileExistsError):
-                (self._root / parent).mkdir()
-                sync_directory(str((self._root / parent).parent))
-
-    async def _write(self, key: str, parts: AsyncIterable[Buffer], finish: Callable[[Path, Path], _Result]) -> _Result:
-        temporary = f"{key}.{uuid.uuid4().hex}{TEMPORARY}"
-        await self._run(key, self._make_parents)
-        file = await self._run(temporary, lambda path: path.open("xb"))
-
-        def complete(path: Path) -> _Result:
-            file.flush()
-            os.fsync(file.fileno())
-            file.close()
-            result = finish(self._root / temporary, path)
-            sync_directory(str(path.parent))
-            return result
-
+    def _in_root(self, action: Callable[[], _Result]) -> _Result:
+        """Whatever `action` has found or missed, it counts only if the root is there afterwards."""
         try:
-            async for part in parts:
-                await self._run(key, lambda _, part=part: file.write(part))  # type: ignore[misc]
-            return await self._run(key, complete)
+            return action()
         finally:
-            self._threads.submit(file.close).add_done_callback(lambda _: (self._root / temporary).unlink(missing_ok=True))
+            try:
+                os.stat(os.path.join(self._root, ""))
+            except (FileNotFoundError, NotADirectoryError):
+                raise StoreError(f"the directory {self._name} does not exist; if it is on a drive, mount that") from None
+
+    async def _write(self, key: str, parts: AsyncIterable[Buffer], *, replaces: bool) -> bool:
+        draft = Draft(self._root, checked_key(key))
+        try:
+            if (now_s := asyncio.get_running_loop().time()) >= self._tidy_s:
+                self._tidy_s = now_s + TIDY_INTERVAL_S
+                await self._run(key, draft.remove_abandoned)
+            async for part in parts:
+                await self._run(key, partial(draft.write, part))
+            return await self._run(key, partial(draft.publish, replaces=replaces))
+        except BaseException:
+            self._threads.begin(draft.discard)
+            raise
 
     async def put(self, key: str, content: Buffer) -> None:
-        await self.put_parts(key, _one(content))
+        await self._write(key, _one(content), replaces=True)
 
     async def put_parts(self, key: str, parts: AsyncIterable[Buffer]) -> None:
-        await self._write(key, parts, os.replace)
+        await self._write(key, parts, replaces=True)
 
     async def create(self, key: str, content: Buffer) -> bool:
-        return await self._write(key, _one(content), _link)
+        return await self._write(key, _one(content), replaces=False)
+
+    async def _read(self, key: str, read: Callable[[BinaryIO, int], _Result]) -> _Result:
+        """Call `read` with the file and its size. Opening it makes a network drive ask its server instead of its cache."""
+
+        def open_and_read() -> _Result:
+            try:
+                with patiently(lambda: open(self._root / checked_key(key), "rb", opener=open_file)) as file:
+                    return read(file, os.fstat(file.fileno()).st_size)
+            except (FileNotFoundError, NotADirectoryError, IsADirectoryError):
+                raise ObjectMissing(f"{os.path.join(self._name, key)} is missing") from None
+
+        return await self._run(key, open_and_read)
 
     async def get(self, key: str, *, start: int = 0, end: int | None = None) -> Buffer:
-        def read(path: Path) -> bytes:
-            with path.open("rb") as file:
-                file.seek(start)
-                return file.read(-1 if end is None else end - start)
+        def read(file: BinaryIO, size_bytes: int) -> bytes:
+            file.seek(start)
+            return file.read(max(0, (size_bytes if end is None else min(end, size_bytes)) - start))
 
-        return await self._run(key, read)
+        return await self._read(key, read)
 
     async def size(self, key: str) -> int:
-        return await self._run(key, os.path.getsize)
+        return await self._read(key, lambda _, size_bytes: size_bytes)
 
     async def list(self, prefix: str) -> AsyncIterator[StoredObject]:
-        await self._run("", os.stat)
+        checked_prefix(prefix)
         folders = [prefix]
         while folders:
             folder = folders.pop()
-            for name, size_bytes in await self._run(folder, _entries):
+            for number, (name, size_bytes) in enumerate(await self._run(folder, partial(_entries, self._root / folder)), 1):
+                if number % KEYS_PER_SLICE == 0:
+                    await asyncio.sleep(0)
                 if size_bytes is None:
                     folders.append(f"{folder}{name}/")
-                elif not name.endswith(TEMPORARY):
+                else:
                     yield StoredObject(folder + name, size_bytes)
 
     async def delete(self, keys: Sequence[str]) -> None:
-        await self._run("", os.stat)
-        for key in keys:
-            await self._run(key, lambda path: path.unlink(missing_ok=True))
+        for start in range(0, len(keys), KEYS_PER_SLICE):
+            await self._run("", partial(self._delete, keys[start : start + KEYS_PER_SLICE]))
+
+    def _delete(self, keys: Sequence[str]) -> None:
+        """Delete files durably, and then the folders that have become empty."""
+        paths = [self._root / checked_key(key) for key in keys]
+        for path in paths:
+            with contextlib.suppress(FileNotFoundError):
+                patiently(path.unlink)
+        for folder in dict.fromkeys(path.parent for path in paths):
+            sync_folder(folder)
+            with contextlib.suppress(OSError):
+                while folder != self._root:
+                    folder.rmdir()
+                    folder = folder.parent
 
     async def close(self) -> None:
-        self._threads.shutdown(wait=False)
+        self._threads.close()
 
 
 async def _one(content: Buffer) -> AsyncIterator[Buffer]:
     yield content
 
 
-def _link(source: Path, target: Path) -> bool:
-    try:
-        os.link(source, target)
-    except FileExistsError:
-        return False
-    return True
-
-
-def _entries(path: Path) -> list[tuple[str, int | None]]:
+def _entries(folder: Path) -> list[tuple[str, int | None]]:
     """Return the names in a folder, each with its size, or with None for a folder."""
-    found = []
-    with contextlib.suppress(FileNotFoundError), os.scandir(path) as entries:
+    found: list[tuple[str, int | None]] = []
+    with contextlib.suppress(FileNotFoundError, NotADirectoryError), os.scandir(folder) as entries:
         for entry in entries:
             with contextlib.suppress(FileNotFoundError):
-                found.append((entry.name, None if entry.is_dir() else entry.stat().st_size))
+                if entry.is_dir():
+                    if entry.name not in _OTHER_FOLDERS:
+                        found.append((entry.name, None))
+                elif not entry.name.startswith(_OTHER_FILES):
+                    found.append((entry.name, entry.stat().st_size))
     return found

@@ -1,0 +1,65 @@
+"""Threads for a drive that may hang. Unlike those of ThreadPoolExecutor, they do not keep the process from ending."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import threading
+from collections.abc import Callable
+from concurrent.futures import Future
+from queue import SimpleQueue
+from typing import Any, Final, TypeVar
+
+THREADS_MAX: Final = 16
+WAITING_MAX: Final = 1000  # Calls that no thread has begun.
+CALL_S_MAX: Final = 120
+
+_Result = TypeVar("_Result")
+
+
+class Threads:
+    """Each store has its own, so that a drive that hangs does not stop the log directories. Only one event loop uses them."""
+
+    def __init__(self) -> None:
+        self._calls: SimpleQueue[tuple[Future[Any], Callable[[], object]] | None] = SimpleQueue()
+        self._idle = threading.Semaphore(0)
+        self._count = 0
+
+    async def run(self, action: Callable[[], _Result]) -> _Result:
+        """Return the result of `action`. Raises OSError if the drive does not answer. The action may then still happen."""
+        if self._calls.qsize() >= WAITING_MAX:
+            raise OSError(errno.EBUSY, f"{WAITING_MAX} requests are waiting for the drive")
+        try:
+            async with asyncio.timeout(CALL_S_MAX):
+                return await asyncio.wrap_future(self.begin(action))
+        except TimeoutError:
+            raise OSError(errno.ETIMEDOUT, "the drive did not answer in time") from None
+
+    def begin(self, action: Callable[[], _Result]) -> Future[_Result]:
+        future: Future[_Result] = Future()
+        self._calls.put((future, action))
+        if not self._idle.acquire(blocking=False) and self._count < THREADS_MAX:
+            self._count += 1
+            threading.Thread(target=self._work, name="archive", daemon=True).start()
+        return future
+
+    def close(self) -> None:
+        """Let each thread end after the calls so far, without waiting for that."""
+        for _ in range(self._count):
+            self._calls.put(None)
+        self._count, self._idle = 0, threading.Semaphore(0)
+
+    def _work(self) -> None:
+        idle = self._idle
+        while call := self._calls.get():
+            _complete(*call)
+            del call  # An idle thread must not keep a buffer.
+            idle.release()
+
+
+def _complete(future: Future[Any], action: Callable[[], object]) -> None:
+    if future.set_running_or_notify_cancel():
+        try:
+            future.set_result(action())
+        except Exception as error:
+            future.set_exception(error)
