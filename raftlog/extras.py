@@ -17,6 +17,7 @@ PROJECT: Final = "raftlog"
 MODULES: Final[Mapping[str, tuple[str, ...]]] = {
     "console": ("starlette", "uvicorn", "jinja2", "confluent_kafka"),
     "registry": ("starlette", "uvicorn", "confluent_kafka", "jsonschema_specifications", "google.protobuf", "google.type", "re2"),
+    "s3": ("obstore",),
     "tables": ("pyarrow", "numpy"),
 }
 PACKAGES: Final = {"google": "protobuf", "google.protobuf": "protobuf", "google.type": "googleapis-common-protos", "re2": "google-re2"}

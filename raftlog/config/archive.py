@@ -7,8 +7,9 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
+from raftlog.config.archive_url import check_endpoint, parse_url
 from raftlog.config.streams import StreamsSettings
-from raftlog.config.types import Long, Short, UpdateMode, setting
+from raftlog.config.types import ConfigType, Long, Short, UpdateMode, setting
 
 LIKE_RETENTION: Final = -2  # As a local retention: the same as the topic's whole retention.
 CLAIM_SETTING: Final = "archive.claim"
@@ -41,6 +42,17 @@ class ArchiveSettings(StreamsSettings):
     )
 
     log_remote_storage_enable: bool = setting(False, "New topics that are not compacted get remote.storage.enable=true.")
+    archive_s3_endpoint: str | None = setting(None, "The server of the bucket, such as https://s3.example.com:9000. Default: Amazon S3.")
+    archive_s3_region: str | None = setting(None, "The region of the bucket. Default: us-east-1.")
+    archive_s3_credentials: str | None = setting(
+        None,
+        "Where the credentials for the bucket come from. Default: keys, if archive.s3.access.key.id is set.",
+        one_of=("keys", "environment", "instance", "anonymous"),
+    )
+    archive_s3_access_key_id: str | None = setting(None, "The id of the access key for the bucket.", type=ConfigType.PASSWORD)
+    archive_s3_secret_access_key: str | None = setting(None, "The secret of that key.", type=ConfigType.PASSWORD)
+    archive_s3_ca_location: str | None = setting(None, "A PEM file with more certificate authorities to trust for the server of the bucket.")
+
     log_local_retention_ms: Long = setting(
         LIKE_RETENTION,
         "A tiered segment leaves the broker's disk when its newest record has this age. -1: never. -2: as retention.ms.",
@@ -74,3 +86,11 @@ class ArchiveSettings(StreamsSettings):
     rlmm_config_remote_log_metadata_topic_replication_factor: Short = setting(
         3, "The replicas of __remote_log_metadata, if there are so many machines.", minimum=1
     )
+
+
+def check_addresses(settings: ArchiveSettings) -> None:
+    """Raises ConfigError. The check of a single setting can't do this, because its error repeats the value."""
+    if settings.archive_url:
+        parse_url(settings.archive_url)
+    if settings.archive_s3_endpoint is not None:
+        check_endpoint(settings.archive_s3_endpoint)

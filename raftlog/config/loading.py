@@ -11,6 +11,7 @@ from collections.abc import Collection, Mapping
 from typing import Any, Final
 
 from raftlog.config import ignored
+from raftlog.config.archive import check_addresses
 from raftlog.config.node import ALL_DIRECTORIES, ASSIGNOR_NAMES, KEYS, ONLY_OVERRIDES, Settings, connection_overrides, key_of, listener_key
 from raftlog.config.security import check_mechanisms
 from raftlog.config.types import REQUIRED
@@ -104,6 +105,7 @@ def _check_paths(settings: Settings) -> None:
 
 def _check_together(settings: Settings) -> None:
     _check_groups(settings)
+    check_addresses(settings)
     if settings.max_connections_per_ip == 0 and not connection_overrides(settings.max_connections_per_ip_overrides):
         raise ConfigError(f"setting {ONLY_OVERRIDES}")
     roles = set(settings.process_roles)

@@ -1,4 +1,4 @@
-"""Download the programs of other projects that some tests need: kcat, Prometheus and Apache Kafka.
+"""Download the programs of other projects that some tests need: kcat, Prometheus, Apache Kafka and SeaweedFS.
 
 Usage: python -m checks.other_programs DIRECTORY. It prints shell commands that make them available to the tests, and it says on
 standard error which it could not get. It needs no root, and it installs nothing outside DIRECTORY.
@@ -16,6 +16,7 @@ from typing import Final
 ROOT: Final = Path(__file__).resolve().parents[2]
 sys.path[:0] = [str(ROOT / "tests" / "conformance"), str(ROOT)]
 
+from clusters import seaweed  # noqa: E402
 from matrix import kcat, programs  # noqa: E402
 from matrix.outcome import Skipped  # noqa: E402
 
@@ -28,10 +29,19 @@ def kafka(place: Path) -> str:
     return f"export KAFKA_CLASSPATH={shlex.quote(programs.built_with_maven(place, programs.KAFKA_JARS))}"
 
 
+def seaweedfs(place: Path) -> str:
+    if shutil.which("micromamba") is None:
+        raise Skipped("micromamba is not installed")
+    place.parent.mkdir(parents=True, exist_ok=True)
+    programs.run(["micromamba", "create", "--yes", "-p", str(place), "-c", "conda-forge", f"seaweedfs={seaweed.VERSION}"], place.parent)
+    return on_the_path(place / "bin" / "weed")
+
+
 PROGRAMS: Final[Mapping[str, Callable[[Path], str]]] = {
     "kcat": lambda place: on_the_path(programs.from_debian(place, kcat.PACKAGES)),
     "prometheus": lambda place: on_the_path(programs.from_debian(place, ("prometheus",))),
     "kafka": kafka,
+    "seaweedfs": seaweedfs,
 }
 
 

@@ -1,1 +1,1 @@
-"""Clusters of real processes for scripts and tests: raftlog, another commit of it, and Apache Kafka."""
+"""Clusters of real processes for scripts and tests: raftlog, another commit of it, Apache Kafka, and an S3 server."""

@@ -1,0 +1,241 @@
+"""An object store in a bucket of S3. obstore signs and sends the requests in threads of its own."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import os
+import re
+import threading
+from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Iterator, Sequence
+from datetime import timedelta
+from typing import Any, Final, TypeVar
+
+import obstore
+from obstore.exceptions import BaseError
+
+from raftlog.config.archive_url import Bucket
+from raftlog.environment import Buffer, StoredObject
+from raftlog.errors import ConfigError, ObjectMissing, StoreError
+from raftlog.storage.stores.keys import checked_key, checked_prefix
+from raftlog.storage.stores.s3_access import Access
+
+PART_BYTES: Final = 5 * 2**20  # The minimum of S3. Its 10,000 parts then hold 48 GiB.
+PARTS_IN_FLIGHT_MAX: Final = 2  # For each upload.
+SMALL_BYTES_MAX: Final = 64 * 1024  # A larger write may take longer than SILENCE_S_MAX on a slow link.
+CONNECT_S_MAX: Final = 10
+SILENCE_S_MAX: Final = 30
+REQUEST_S_MAX: Final = 600  # In this time, the parts of six uploads pass a link of 1 Mbit/s.
+RETRIES_MAX: Final = 2  # The callers try again, too.
+ABORT_S_MAX: Final = 2  # So long does `close` wait for the server to drop unfinished uploads.
+KEYS_PER_SLICE: Final = 500
+
+_HINTS: Final = {
+    301: "check archive.s3.region",
+    400: "check archive.s3.region and archive.s3.endpoint",
+    401: "check the credentials",
+    403: "check the credentials, their permissions, the bucket's name and this machine's clock",
+}
+_CAUSES: Final = {
+    "InvalidCertificate": "its certificate is not valid for it, or not trusted; see archive.s3.ca.location",
+    "InvalidContentType": "it does not speak TLS",
+    "dns error": "its name was not found",
+    "ConnectionRefused": "the connection was refused",
+    "TimedOut": "it did not answer in time",
+    "BareRedirect": "it has the bucket in another region; check archive.s3.region",
+}
+
+logger = logging.getLogger(__name__)
+_Result = TypeVar("_Result")
+_environment_lock: Final = threading.Lock()
+
+
+class _Answered(StoreError):
+    """The server has answered with an error."""
+
+    status = 0
+
+
+class S3Store:
+    """The bucket must exist. It is never created here."""
+
+    def __init__(self, bucket: Bucket, access: Access) -> None:
+        """Raises ConfigError."""
+        self._bucket = bucket
+        self._endpoint = access.endpoint
+        self._uses_role = "access_key_id" not in access.credentials
+        self._client = _client(bucket, access, silence_s_max=SILENCE_S_MAX)
+        self._patient_client = _client(bucket, access, silence_s_max=REQUEST_S_MAX)  # A server is silent while it receives.
+        self._uploads: set[asyncio.Future[Any]] = set()
+        self._has_conditions: bool | None = None  # True if the server is known to obey If-None-Match.
+
+    async def _ask(self, key: str, request: Awaitable[_Result]) -> _Result:
+        try:
+            return await request
+        except (BaseError, OSError, ValueError) as error:
+            raise self._error(key, str(error)) from None
+
+    def _error(self, key: str, text: str) -> StoreError:
+        """Return the error in our own words. The text of obstore includes the response, which can repeat the credentials."""
+        where = f"{self._bucket}/{key} at {self._endpoint}"
+        status = re.search(r"status code: ([0-9]{3})", text)
+        code = re.search(r'(?:<Code>|code: ")([A-Za-z]{1,60})[<"]', text)
+        if code and code[1] == "NoSuchBucket":
+            return StoreError(f"the bucket {self._bucket.name} does not exist at {self._endpoint}")
+        if self._uses_role and (url := re.search(r"Error performing [A-Z]+ (\S+)", text)) and f"/{self._bucket.name}" not in url[1]:
+            return StoreError(f"{where}: this machine got no credentials from its cloud; see archive.s3.credentials")
+        if status is None and code is None:
+            system = re.search(r'Os \{\s+code: [0-9]+,\s+kind: \w+,\s+message: "([^"]{1,100})"', text)
+            cause = next((words for mark, words in _CAUSES.items() if mark in text), system[1] if system else "it gave no valid answer")
+            return StoreError(f"{where}: the request to the server failed: {cause}")
+        number = int(status[1]) if status else 0
+        if number == 404 and (code is None or code[1] == "NoSuchKey"):
+            return ObjectMissing(f"{where} is missing")
+        answer = " ".join(found[1] for found in (status, code) if found)
+        error = _Answered(f"{where}: the server answered {answer}" + (f"; {_HINTS[number]}" if number in _HINTS else ""))
+        error.status = number
+        return error
+
+    async def put(self, key: str, content: Buffer) -> None:
+        await self._put_whole(key, [content])
+
+    async def _put_whole(self, key: str, parts: Sequence[Buffer], mode: Any = "overwrite") -> None:
+        client = self._client if sum(map(len, parts)) <= SMALL_BYTES_MAX else self._patient_client
+        await self._ask(key, obstore.put_async(client, checked_key(key), iter(parts), mode=mode, use_multipart=False))
+
+    async def put_parts(self, key: str, parts: AsyncIterable[Buffer]) -> None:
+        rest, first, size_bytes = aiter(parts), [], 0
+        async for part in rest:
+            first.append(part)
+            size_bytes += len(part)
+            if size_bytes > PART_BYTES:
+                return await self._put_multipart(key, _chained(first, rest))
+        await self._put_whole(key, first)
+
+    async def _put_multipart(self, key: str, parts: AsyncIterator[Buffer]) -> None:
+        """obstore aborts an upload if its input fails, but not if it is cancelled. So it is never cancelled here: its input fails instead."""
+        handed: asyncio.Queue[Buffer | StoreError | None] = asyncio.Queue()  # It has at most one part, and then the end.
+        has_room = asyncio.Event()
+
+        async def feed() -> AsyncIterator[Buffer]:
+            while (part := await handed.get()) is not None:
+                if isinstance(part, StoreError):
+                    raise part
+                has_room.set()
+                yield part
+
+        def ended(upload: asyncio.Future[Any]) -> None:
+            has_room.set()
+            self._uploads.discard(upload)
+            _ = upload.cancelled() or upload.exception()  # Nobody waits for an upload that is being aborted.
+
+        request = obstore.put_async(self._patient_client, checked_key(key), feed(), chunk_size=PART_BYTES, max_concurrency=PARTS_IN_FLIGHT_MAX)
+        upload = asyncio.ensure_future(request)
+        self._uploads.add(upload)
+        upload.add_done_callback(ended)
+        try:
+            async for part in parts:
+                handed.put_nowait(part)
+                await has_room.wait()
+                has_room.clear()
+                if upload.done():
+                    break
+            handed.put_nowait(None)
+            await asyncio.wait([upload])
+            await self._ask(key, upload)
+        finally:
+            handed.put_nowait(StoreError("the upload was given up"))
+
+    async def create(self, key: str, content: Buffer) -> bool:
+        if not self._has_conditions:
+            with contextlib.suppress(ObjectMissing):
+                await self.size(key)
+                return False
+        is_created = await self._create(key, content)
+        if is_created and self._has_conditions is None:
+            self._has_conditions = not await self._create(key, content)
+            if not self._has_conditions:
+                logger.warning("%s ignores If-None-Match: stop this cluster before you restore from %s", self._endpoint, self._bucket)
+        return is_created
+
+    async def _create(self, key: str, content: Buffer) -> bool:
+        try:
+            await self._put_whole(key, [content], "create")
+        except _Answered as error:
+            if error.status not in (304, 412):
+                raise
+            return False
+        return True
+
+    async def get(self, key: str, *, start: int = 0, end: int | None = None) -> Buffer:
+        if end is not None and end <= start:
+            await self.size(key)
+            return b""
+        options: Any = {"range": (start, end)} if end is not None else {"range": {"offset": start}} if start else None
+        try:
+            response = await self._ask(key, obstore.get_async(self._client, checked_key(key), options=options))
+            return memoryview(await self._ask(key, response.bytes_async()))
+        except _Answered as error:
+            if error.status != 416:  # The range begins after the end of the object.
+                raise
+            return b""
+
+    async def size(self, key: str) -> int:
+        try:
+            return (await self._ask(key, obstore.head_async(self._client, checked_key(key))))["size"]
+        except (ObjectMissing, _Answered):
+            await self.get(key, end=1)  # Unlike the response to HEAD, this one says what is wrong, such as a missing bucket.
+            return (await self._ask(key, obstore.head_async(self._client, key)))["size"]
+
+    async def list(self, prefix: str) -> AsyncIterator[StoredObject]:
+        slices = obstore.list(self._client, checked_prefix(prefix) or None, chunk_size=KEYS_PER_SLICE)
+        while entries := await self._ask(prefix, anext(slices, None)):
+            for entry in entries:
+                if len(entry["path"]) > len(prefix):  # Web consoles make an empty object for a folder.
+                    yield StoredObject(entry["path"], entry["size"])
+
+    async def delete(self, keys: Sequence[str]) -> None:
+        for start in range(0, len(keys), KEYS_PER_SLICE):
+            await self._ask(keys[start], obstore.delete_async(self._client, [checked_key(key) for key in keys[start : start + KEYS_PER_SLICE]]))
+
+    async def close(self) -> None:
+        if self._uploads:
+            await asyncio.wait(self._uploads, timeout=ABORT_S_MAX)
+        for upload in tuple(self._uploads):
+            upload.cancel()
+
+
+async def _chained(first: list[Buffer], rest: AsyncIterator[Buffer]) -> AsyncIterator[Buffer]:
+    while first:
+        yield first.pop(0)
+    async for part in rest:
+        yield part
+
+
+def _client(bucket: Bucket, access: Access, *, silence_s_max: int) -> obstore.store.S3Store:
+    is_plain = access.endpoint.startswith("http:")
+    # Without TLS, only the signed hash of the content lets the server notice damage on the way.
+    config: Any = {"endpoint": access.endpoint, "region": access.region, "unsigned_payload": not is_plain, **access.credentials}
+    times = {"connect_timeout": CONNECT_S_MAX, "read_timeout": silence_s_max, "timeout": REQUEST_S_MAX}
+    options: Any = {"allow_http": is_plain} | {name: timedelta(seconds=time_s) for name, time_s in times.items()}
+    if access.authorities is not None:
+        options["root_certificate"] = access.authorities
+    retries: Any = {"max_retries": RETRIES_MAX, "retry_timeout": timedelta(seconds=CONNECT_S_MAX)}
+    try:
+        with _without_variables_of_aws():
+            return obstore.store.S3Store(bucket.name, prefix=bucket.prefix or None, config=config, client_options=options, retry_config=retries)
+    except (BaseError, ValueError):
+        fix = "check that archive.s3.ca.location has certificates as PEM" if "root_certificate" in options else "install the system's CA certificates"
+        raise ConfigError(f"can't set up the client for {bucket}: {fix}") from None
+
+
+@contextlib.contextmanager
+def _without_variables_of_aws() -> Iterator[None]:
+    """obstore reads the variables AWS_… once, when it makes a client. It has no option against that, and some of them beat its arguments."""
+    with _environment_lock:
+        hidden = {name: os.environ.pop(name) for name in tuple(os.environ) if name.startswith("AWS_")}
+        try:
+            yield
+        finally:
+            os.environ.update(hidden)

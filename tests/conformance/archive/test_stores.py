@@ -1,0 +1,253 @@
+"""The contract of `ObjectStore`, for a directory and for a real S3 server, and a cluster on that server. One file shares the server."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import functools
+import logging
+import os
+import random
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from pathlib import Path
+from uuid import uuid4
+
+import pytest
+from clusters import seaweed
+from clusters.seaweed import Seaweed
+from confluent_kafka import Consumer, Producer, TopicPartition
+from confluent_kafka.admin import AdminClient, ConfigResource
+
+from raftlog.environment import ObjectStore, StoredObject
+from raftlog.errors import ObjectMissing, StoreError
+from raftlog.storage.stores.opening import open_url
+from raftlog.testing import Cluster
+from tests.waiting import WAIT_S, eventually, until
+
+MIB = 2**20
+BLOCK = random.Random(1).randbytes(MIB)
+SECRET = "archive.s3.secret.access.key"
+
+
+@pytest.fixture(scope="module")
+def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Seaweed]:
+    if not seaweed.is_installed():
+        pytest.skip(seaweed.MISSING)
+    with Seaweed(tmp_path_factory.mktemp("seaweed")) as running:
+        yield running
+
+
+def opened(settings: dict[str, str]) -> ObjectStore:
+    return open_url(settings["archive.url"], settings)
+
+
+@pytest.fixture(params=["directory", "directory without links", "s3"])
+def store(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> ObjectStore:
+    def refuse(*_: object) -> None:
+        raise OSError(errno.EPERM, "Operation not permitted")
+
+    if request.param == "s3":
+        return opened(request.getfixturevalue("server").settings(f"tests/{uuid4().hex}"))
+    if request.param == "directory without links":
+        monkeypatch.setattr(os, "link", refuse)
+    return open_url(str(tmp_path))
+
+
+def on_a_loop(test: Callable[..., Awaitable[None]]) -> Callable[..., None]:
+    @functools.wraps(test)
+    def run(store: ObjectStore, **arguments: object) -> None:
+        async def and_close() -> None:
+            try:
+                await test(store, **arguments)
+            finally:
+                await store.close()
+
+        asyncio.run(and_close())
+
+    return run
+
+
+async def blocks(count: int, then: Callable[[], Awaitable[object]] | None = None) -> AsyncIterator[bytes]:
+    for number in range(count):
+        yield bytes([number]) + BLOCK
+    if then is not None:
+        await then()
+
+
+async def keys(store: ObjectStore, prefix: str = "") -> list[str]:
+    return sorted([stored.key async for stored in store.list(prefix)])
+
+
+async def fail() -> None:
+    raise FileNotFoundError("the segment is gone")
+
+
+@on_a_loop
+async def test_objects_are_replaced_and_read_in_ranges(store: ObjectStore) -> None:
+    for content in (b"old and longer", bytearray(b"other"), memoryview(b"0123456789")):
+        await store.put("a/b", content)
+        assert (await store.get("a/b"), await store.size("a/b")) == (content, len(content))
+    for start, end in ((0, 1), (2, 5), (7, None), (7, 2**40), (4, 4), (10, 12), (10, None), (99, 100)):
+        assert await store.get("a/b", start=start, end=end) == b"0123456789"[start:end]
+    await store.put("empty", b"")
+    assert (await store.get("empty"), await store.get("empty", end=5), await store.size("empty")) == (b"", b"", 0)
+
+
+@on_a_loop
+async def test_a_missing_object_is_named(store: ObjectStore) -> None:
+    await store.put("a/b", b"x")
+    for key in ("nothing", "a/c", "x/y/z"):
+        for read in (store.get, store.size, functools.partial(store.get, start=1, end=1)):
+            with pytest.raises(ObjectMissing, match=key):
+                await read(key)
+
+
+@on_a_loop
+async def test_listing_and_deleting(store: ObjectStore) -> None:
+    names = [".topic-A_b/0/1.log", "a/1", "a/b/2.tmp", "ab/3"]
+    assert await keys(store) == []
+    for name in names:
+        await store.put(name, name.encode())
+    assert sorted([stored async for stored in store.list("")]) == [StoredObject(name, len(name)) for name in names]
+    assert (await keys(store, "a/"), await keys(store, "none/")) == (["a/1", "a/b/2.tmp"], [])
+    await store.delete([])
+    await store.delete(["a/1", "a/b/2.tmp", "never/there", *(f"a/{number}" for number in range(2, 600)), "ab/3"])
+    assert await keys(store) == names[:1]
+
+
+@on_a_loop
+async def test_one_of_several_creators_wins(store: ObjectStore) -> None:
+    for key in ("owners/1", "owners/2", "owners/3"):
+        won = await asyncio.gather(*(store.create(key, b"%d" % number) for number in range(6)))
+        assert won.count(True) == 1
+        assert not await store.create(key, b"late")
+        assert await store.get(key) == b"%d" % won.index(True)
+    await store.delete(["owners/1"])
+    assert await store.create("owners/1", b"again")
+
+
+@pytest.mark.parametrize("count", [0, 2, 11])
+@on_a_loop
+async def test_an_object_in_parts(store: ObjectStore, count: int) -> None:
+    await store.put_parts("large", blocks(count))
+    assert bytes(await store.get("large")) == b"".join([block async for block in blocks(count)])
+
+
+@pytest.mark.parametrize("count", [1, 7])
+@on_a_loop
+async def test_a_failed_or_cancelled_write_leaves_the_old_object(store: ObjectStore, count: int) -> None:
+    await store.put("large", b"old")
+    with pytest.raises(FileNotFoundError, match="the segment is gone"):
+        await store.put_parts("large", blocks(count, fail))
+    is_stuck = asyncio.Barrier(2)
+
+    async def hang() -> None:
+        await is_stuck.wait()
+        await asyncio.Event().wait()
+
+    writing = asyncio.create_task(store.put_parts("large", blocks(count, hang)))
+    await is_stuck.wait()
+    assert await keys(store) == ["large"]
+    writing.cancel()
+    await asyncio.wait([writing])
+    assert writing.cancelled()
+    assert (await keys(store), await store.get("large")) == (["large"], b"old")
+
+
+@on_a_loop
+async def test_no_key_leads_out_of_the_archive(store: ObjectStore) -> None:
+    for key in ("", "../x", "a/../x", "/x", "a//x", "a/", ".", "a\\x", "c:x", "a\0"):
+        for request in (store.put(key, b""), store.create(key, b""), store.get(key), store.size(key), store.delete([key])):
+            with pytest.raises(StoreError, match="not a valid key"):
+                await request
+    with pytest.raises(StoreError, match="not a valid key"):
+        await keys(store, "../")
+
+
+def errors_of_all_requests(store: ObjectStore) -> list[str]:
+    async def ask() -> list[object]:
+        writes = (store.put("a", b"x"), store.create("a", b"x"), store.put_parts("a", blocks(7)), store.delete(["a", "b"]))
+        results = await asyncio.gather(*writes, store.get("a"), store.size("a"), keys(store), return_exceptions=True)
+        await store.close()
+        return results
+
+    errors = asyncio.run(ask())
+    assert all(isinstance(error, StoreError) and not isinstance(error, ObjectMissing) for error in errors), errors
+    return [str(error) for error in errors]
+
+
+def test_a_missing_directory_is_an_outage_and_is_not_created(tmp_path: Path) -> None:
+    root = tmp_path / "drive"
+    assert set(errors_of_all_requests(open_url(str(root)))) == {f"the directory {root} does not exist; if it is on a drive, mount that"}
+    assert not root.exists()
+
+
+def test_a_missing_bucket_is_an_outage(server: Seaweed) -> None:
+    errors = errors_of_all_requests(opened(server.settings("shop", bucket="other")))
+    assert set(errors[3:]) == {f"the bucket other does not exist at {server.endpoint}"}
+    assert all("bucket" in error for error in errors[:3])  # SeaweedFS takes a write for an attempt to create the bucket, and denies that.
+
+
+def test_a_wrong_key_gives_one_short_line(server: Seaweed) -> None:
+    for error in errors_of_all_requests(opened(server.settings("shop") | {SECRET: "wrong"})):
+        assert "answered 403 SignatureDoesNotMatch; check the credentials" in error and "\n" not in error and len(error) < 200
+
+
+def test_the_server_drops_an_upload_that_is_given_up(server: Seaweed) -> None:
+    async def give_up() -> None:
+        store = opened(server.settings("given-up"))
+        before = server.unfinished_uploads()
+
+        async def count_and_fail() -> None:
+            assert server.unfinished_uploads() == before + 1
+            await fail()
+
+        with pytest.raises(FileNotFoundError):
+            await store.put_parts("failed", blocks(7, count_and_fail))
+        await until(lambda: server.unfinished_uploads() == before)
+        writing = asyncio.create_task(store.put_parts("cancelled", blocks(7, asyncio.Event().wait)))
+        await until(lambda: server.unfinished_uploads() > before)
+        writing.cancel()
+        await until(lambda: server.unfinished_uploads() == before)
+        await store.close()
+
+    asyncio.run(give_up())
+
+
+@pytest.mark.parametrize("fault", ["none", "wrong key", "missing bucket"])
+def test_a_tiered_cluster_on_s3(server: Seaweed, fault: str, caplog: pytest.LogCaptureFixture, tmp_path: Path) -> None:
+    caplog.set_level(logging.DEBUG, "raftlog")
+    settings = server.settings(f"shop-{uuid4().hex}", bucket="other" if fault == "missing bucket" else seaweed.BUCKET)
+    settings[SECRET] += "0" if fault == "wrong key" else ""
+    values = [b"%04d" % number * 250 for number in range(300)]
+    with Cluster(nodes=1, settings=settings | {"archive.interval.ms": 500, "log.retention.check.interval.ms": 100}, directory=tmp_path) as cluster:
+        cluster.create_topic("orders", config={"remote.storage.enable": "true", "segment.bytes": 100_000, "local.retention.bytes": 1})
+        address = {"bootstrap.servers": cluster.bootstrap_servers}
+        producer = Producer(address | {"batch.size": 20_000})
+        for value in values:
+            producer.produce("orders", value)
+        assert producer.flush(WAIT_S) == 0
+        log = cluster.node(1).logs.get(("orders", 0))
+        if fault == "none":
+            eventually(lambda: log.log_start_offset > 100)
+        else:
+            eventually(lambda: ("SignatureDoesNotMatch" if fault == "wrong key" else "the bucket other does not exist") in caplog.text)
+            assert log.log_start_offset == 0
+        consumer = Consumer(address | {"group.id": "billing"})
+        consumer.assign([TopicPartition("orders", 0, 0)])
+        assert [message.value() for message in consumer.consume(len(values), WAIT_S)] == values
+        consumer.close()
+        admin = AdminClient(address)
+        (described,) = admin.describe_configs([ConfigResource("broker", "1")]).values()
+        entries = described.result(WAIT_S)
+        assert entries[SECRET].is_sensitive and entries["archive.url"].value == settings["archive.url"]
+        shown = [each.value for entry in entries.values() for each in (entry, *entry.synonyms.values())]
+        everything = f"{caplog.text} {shown} {cluster.node(1).settings!r}"
+    if fault == "none":
+
+        async def contents() -> list[bytes]:
+            store = opened(settings)
+            return [bytes(await store.get(key)) for key in await keys(store)]
+
+        everything += str(asyncio.run(contents()))
+    assert server.secret not in everything and server.key_id not in everything
