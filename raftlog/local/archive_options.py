@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftlog.client.errors import ClientError, InvalidArgument, reason_of
+from raftlog.config import archive_url
 from raftlog.errors import ConfigError, StoreError
 
 from .node_files import check_path, edit_properties, found_cluster_id, log_directories, read_properties
@@ -16,9 +17,14 @@ if TYPE_CHECKING:
     from raftlog.config.node import Settings
 
 URL: Final = "archive.url"
+S3: Final = "s3://"
 OF_S3: Final = "archive.s3."
 CREDENTIALS: Final = "archive.s3.credentials"
 ENVIRONMENT: Final = "environment"
+ENDPOINT: Final = "archive.s3.endpoint"
+KEYS: Final = ("archive.s3.access.key.id", "archive.s3.secret.access.key")
+KEY_VARIABLES: Final = ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY")
+OF_VARIABLES: Final = {ENDPOINT: ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"), "archive.s3.region": ("AWS_REGION", "AWS_DEFAULT_REGION")}
 NEW_CLUSTER: Final = {"log.remote.storage.enable": "true", "log.segment.bytes": str(128 * 2**20)}
 CHECK_TIMEOUT_S: Final = 30
 ANY_NODE: Final = "node.id=0\ncontroller.quorum.voters=0@127.0.0.1:1\nlisteners=PLAINTEXT://127.0.0.1:2,CONTROLLER://127.0.0.1:1"
@@ -32,10 +38,12 @@ def absolute_url(text: str) -> str:
     """Return the value of `archive.url` for what a person has typed. Raises ClientError."""
     if not text.strip():
         raise InvalidArgument("--archive needs a directory, or s3://BUCKET/PREFIX")
-    if "://" in text:
-        return text.strip().rstrip("/")
-    check_path(path := Path(os.path.abspath(os.path.expanduser(text))))
-    return str(path)
+    try:
+        url = archive_url.absolute_url(os.path.expanduser(text))
+    except ConfigError as error:
+        raise InvalidArgument(str(error)) from None
+    check_path(Path(url))
+    return url if url.startswith(S3) else os.path.normpath(url)
 
 
 def of_store(settings: Mapping[str, str]) -> dict[str, str]:
@@ -44,23 +52,54 @@ def of_store(settings: Mapping[str, str]) -> dict[str, str]:
 
 
 def store_settings(text: str, overrides: Mapping[str, str], *, tell: Callable[[str], object]) -> dict[str, str]:
-    """Return `archive.url` and `archive.s3.…`, from `overrides` or else from AWS's variables. `tell` gets what these gave. Raises ClientError."""
+    """Return `archive.url` and `archive.s3.…`, from `overrides` or else from variables. `tell` gets what AWS's gave. Raises ClientError."""
+    from raftlog.storage.stores import opening
+
     url = absolute_url(text)
     if absolute_url(overrides.get(URL) or url) != url:
         raise InvalidArgument(f"--set {URL} contradicts the archive {url}")
-    given = of_store(overrides) | {URL: url}
-    return given | (_from_variables(given, tell) if url.startswith("s3://") else {})
+    if not url.startswith(S3):
+        return of_store(overrides) | {URL: url}
+    given = _with_absolute_paths(opening.store_settings(url, overrides))
+    chosen = _from_variables(given)
+    if chosen:
+        stored = ", ".join(f"{name}={value}" for name, value in chosen.items())
+        tell(f"from the AWS variables: {stored}. The keys are not stored, so each start needs {' and '.join(KEY_VARIABLES)}")
+    return given | chosen
 
 
-def _from_variables(given: Mapping[str, str], tell: Callable[[str], object]) -> dict[str, str]:
-    return {}
+def _with_absolute_paths(settings: Mapping[str, str]) -> dict[str, str]:
+    return {name: os.path.abspath(value) if name.endswith(".location") and value else value for name, value in settings.items()}
+
+
+def _from_variables(given: Mapping[str, str]) -> dict[str, str]:
+    """Return what AWS's variables add, unless other credentials are given. The keys themselves stay in the environment. Raises ClientError.
+
+    The server and the region are stored, so that a later start with fewer variables does not turn to another server.
+    """
+    if given.get(CREDENTIALS, ENVIRONMENT) != ENVIRONMENT or any(name in given for name in KEYS):
+        return {}
+    if not all(map(os.environ.get, KEY_VARIABLES)):
+        others = f"--set {KEYS[0]}=… --set {KEYS[1]}=…, or --set {CREDENTIALS}=instance for the role of this machine"
+        raise InvalidArgument(f"the bucket needs credentials: set the variables {' and '.join(KEY_VARIABLES)}, or give {others}")
+    chosen = {CREDENTIALS: ENVIRONMENT}
+    for name, variables in OF_VARIABLES.items():
+        if name not in given and (variable := next(filter(os.environ.get, variables), None)):
+            chosen[name] = os.environ[variable]
+            if name == ENDPOINT:
+                try:
+                    archive_url.check_endpoint(chosen[name], name=variable)  # It must not be printed if it has a password.
+                except ConfigError as error:
+                    raise InvalidArgument(str(error)) from None
+    return chosen
 
 
 def settings_of_store(pairs: Mapping[str, str]) -> Settings:
-    """Return settings with which `open_store` finds the store of these pairs. Raises ConfigError."""
+    """Return settings with which `open_store` finds the store of these pairs, with the variables of a node. Raises ConfigError."""
     from raftlog.config.loading import load
+    from raftlog.storage.stores import opening
 
-    return load(ANY_NODE, overrides=of_store(pairs))
+    return load(ANY_NODE, overrides=opening.store_settings(pairs[URL], pairs))
 
 
 def begin_archive(pairs: Mapping[str, str], *, home: Path, cluster_id: str | None) -> None:
@@ -68,7 +107,7 @@ def begin_archive(pairs: Mapping[str, str], *, home: Path, cluster_id: str | Non
 
     `cluster_id` is None for a new cluster.
     """
-    if "://" not in pairs[URL]:
+    if not pairs[URL].startswith(S3):
         place, real_home = Path(os.path.realpath(pairs[URL])), Path(os.path.realpath(home))
         if place.is_relative_to(real_home) or real_home.is_relative_to(place):
             raise InvalidArgument(
@@ -92,9 +131,7 @@ def why_unusable(pairs: Mapping[str, str], *, cluster_id: str | None) -> str | N
         return asyncio.run(asyncio.wait_for(_why_unusable(settings_of_store(pairs), cluster_id), CHECK_TIMEOUT_S))
     except TimeoutError:
         return f"the archive {pairs[URL]} has not answered within {CHECK_TIMEOUT_S} s"
-    except ConfigError as error:
-        return str(error)
-    except StoreError as error:
+    except (ConfigError, StoreError) as error:
         return f"the archive can't be used: {error}"
 
 
@@ -144,7 +181,11 @@ def choose_archive(text: str | None, overrides: Mapping[str, str], *, home: Path
             instead = f"If you have moved all its objects to {other}, change {URL} in {home}/node-*/server.properties"
             raise InvalidArgument(f"the cluster in {home} has the archive {stored[URL]}. {instead}")
         unfinished = {} if all(settings.get(URL) for settings in found) else stored
-        return ArchiveChange({} if text is None else unfinished | of_store(overrides) | {URL: stored[URL]}, (f"archive: {stored[URL]}",))
+        if stored.get(CREDENTIALS) == ENVIRONMENT and CREDENTIALS not in overrides and not all(map(os.environ.get, KEY_VARIABLES)):
+            raise InvalidArgument(f"the archive {stored[URL]} needs the variables {' and '.join(KEY_VARIABLES)}, as at the first start")
+        return ArchiveChange(
+            {} if text is None else unfinished | _with_absolute_paths(of_store(overrides)) | {URL: stored[URL]}, (f"archive: {stored[URL]}",)
+        )
     if text is None:
         return ArchiveChange({}, ())
     notes: list[str] = []

@@ -54,7 +54,7 @@ from .protection import CLUSTER_ID_FILE, LISTENER, Protection
 CLIENT_PORT: Final = 9092
 METRICS_PORT: Final = 9404  # Where Kafka's metrics usually are: the port of Prometheus' JMX exporter.
 OF_DISKS: Final = ("log.dirs", "metadata.log.dir")
-SECRET: Final = re.compile(r"password|secret|jaas\.config|\.key$")  # Matches the name of a setting.
+SECRET: Final = re.compile(r"password|secret|jaas\.config|\.key(\.id)?$")  # Matches the name of a setting.
 
 
 class Running(NamedTuple):

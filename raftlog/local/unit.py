@@ -18,11 +18,13 @@ from raftlog.server.run import EXIT_USAGE, exposed_addresses
 from raftlog.system import service_manager
 from raftlog.text.shell import shell_command
 
+from .archive_options import ENVIRONMENT, KEY_VARIABLES
 from .machine_files import checked_configs, machine_to_run
 from .moved import corrected_settings, prepared_directory
 from .node_files import CONFIG_FILE, FOLDER, config_of, prepared_nodes
 
 STOP_TIMEOUT_S: Final = 660  # More than the node's own limits for handing over leadership and flushing its logs.
+KEYS_FILE: Final = "archive.env"  # Everybody can read a unit, so the keys for the archive are in this file of the node's directory.
 UNIT: Final = """\
 # {title} of raftlog. Save this as /etc/systemd/system/raftlog.service. Then, as root:
 #   {create_user}
@@ -91,11 +93,19 @@ def unit_of(place: Path, *, user: str, insecure: bool = False, python: str = sys
         mounts=_words(map(str, directories)),
         user=user,
         directory=str(home).replace("%", "%%") + ("/" if str(home).endswith((" ", "\\")) else ""),  # This setting knows no quotes.
-        variables="".join("Environment=" + _words([f"{compiled.VARIABLE}={path}"]) + "\n" for path in builds),
+        variables="".join("Environment=" + _words([f"{compiled.VARIABLE}={path}"]) + "\n" for path in builds) + _keys_of_archive(nodes, home),
         command=_words(argument.replace("$", "$$") for argument in arguments),
         final_status=EXIT_USAGE,
         stop_s=STOP_TIMEOUT_S,
     )
+
+
+def _keys_of_archive(nodes: Iterable[Settings], home: Path) -> str:
+    """Return the lines that give the nodes the variables for their archive, if they need any."""
+    if all(node.archive_s3_credentials != ENVIRONMENT for node in nodes):
+        return ""
+    path = re.sub(r"([*?\[\\])", r"\\\1", str(home / KEYS_FILE)).replace("%", "%%")  # This setting takes a pattern, and knows no quotes.
+    return f"# Write {' and '.join(f'{name}=VALUE' for name in KEY_VARIABLES)} into this file, a line each, with mode 0600.\nEnvironmentFile={path}\n"
 
 
 def _checked_settings(config: Path, *, insecure: bool) -> Settings:

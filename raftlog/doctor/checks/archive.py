@@ -38,7 +38,7 @@ ADVICE: Final = {
     DAMAGE: _Advice(
         "found a damaged object in the archive",
         "Consumers get an error for its records. Put back a whole version of the object, or let them continue after its offsets. "
-        "The broker reports this until it is restarted.",
+        "The broker reports this until it can read that part, or is restarted.",
     ),
     PARTITION: _Advice("can't use the archive for a partition", "The other partitions continue."),
     TOPIC: _Advice(

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import shlex
+import shutil
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -14,18 +16,32 @@ from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
 from raftlog.client.session import Session
 from raftlog.core.tiering.owners import Link
-from raftlog.local.archive_options import NEW_CLUSTER, URL
+from raftlog.local.archive_options import KEYS, NEW_CLUSTER, URL
 from raftlog.local.first_start import FirstStart
-from raftlog.local.joining import add_node
+from raftlog.local.joining import _copied_settings, add_node
 from raftlog.local.node_files import config_of, prepared_nodes, read_properties
+from raftlog.local.unit import unit_of
 from raftlog.local.up import OpenCluster, open_cluster
 from raftlog.local.up_options import UpOptions
 from raftlog.storage.archived_cluster import add_link
 from raftlog.storage.stores.directory import DirectoryStore
+from raftlog.system.service_manager import HAS_SYSTEMD
 from raftlog.testing import Cluster
 from tests.in_process import run_here
 
 Up = Callable[..., OpenCluster]
+
+
+@pytest.fixture(autouse=True)
+def without_variables(monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in [name for name in os.environ if name.startswith("AWS_")]:
+        monkeypatch.delenv(name)
+
+
+@pytest.fixture
+def unchecked(monkeypatch: pytest.MonkeyPatch) -> None:
+    """No request goes to a bucket."""
+    monkeypatch.setattr("raftlog.local.archive_options.why_unusable", lambda *_, **__: None)
 
 
 @pytest.fixture
@@ -60,7 +76,7 @@ def test_a_new_cluster_remembers_its_archive_and_creates_it_only_once(up: Up, tm
     place = tmp_path / "backup"
     assert up(archive="backup", nodes=2).files.notes == (f"archive: {place}",)
     assert [values(name) for name in (URL, *NEW_CLUSTER)] == [[value] * 2 for value in (str(place), *NEW_CLUSTER.values())]
-    place.rmdir()  # It is empty.
+    shutil.rmtree(place)
     for options in ({}, {"archive": "./backup/"}, {"nodes": 3}):
         assert up(**options).files.notes == (f"archive: {place}",)
     assert values(URL) == [str(place)] * 3 and not place.exists()
@@ -80,6 +96,8 @@ def test_an_existing_cluster_gets_an_archive_but_no_tiering(up: Up, tmp_path: Pa
 @pytest.mark.parametrize(
     ("archive", "error"),
     [
+        ("ftp://host/shop", "not ftp://"),
+        ("s3://bucket/shop", "the bucket needs credentials: set the variables"),
         ("", "needs a directory"),
         ("shop/backup", "lost together"),
         (".", "lost together"),
@@ -87,7 +105,7 @@ def test_an_existing_cluster_gets_an_archive_but_no_tiering(up: Up, tmp_path: Pa
         ("full/file", "can't be created"),
         ("full", "is not empty: it has file"),
         ("taken", r"the archive of another cluster \(theirs\)"),
-        ("a\nb", "line break"),
+        ("a\nb", "must be an absolute directory"),
     ],
 )
 def test_a_wrong_place_is_refused_before_a_node_is_prepared(up: Up, archive: str, error: str) -> None:
@@ -99,11 +117,45 @@ def test_a_wrong_place_is_refused_before_a_node_is_prepared(up: Up, archive: str
     assert values(URL) == []
 
 
+def test_the_variables_of_aws_are_a_stored_choice_without_the_keys(up: Up, unchecked: None, monkeypatch: pytest.MonkeyPatch) -> None:
+    for name, value in {"ACCESS_KEY_ID": "hidden-id", "SECRET_ACCESS_KEY": "hidden", "ENDPOINT_URL": "http://me:hidden@127.0.0.1:1"}.items():
+        monkeypatch.setenv(f"AWS_{name}", value)
+    with pytest.raises(ClientError, match="AWS_ENDPOINT_URL must have no user"):
+        up(archive="s3://bucket/shop")
+    monkeypatch.setenv("AWS_ENDPOINT_URL", "http://127.0.0.1:1")
+    notes = up(archive="s3://bucket/shop/", nodes=1).files.notes
+    assert "archive.s3.credentials=environment, archive.s3.endpoint=http://127.0.0.1:1" in notes[1]
+    assert (values(URL), values("archive.s3.endpoint")) == (["s3://bucket/shop"], ["http://127.0.0.1:1"])
+    unit = unit_of(Path("shop/node-1"), user="raftlog") if HAS_SYSTEMD else None
+    assert unit is None or f"EnvironmentFile={Path('shop/node-1/archive.env').absolute()}\n" in unit
+    assert "hidden" not in f"{notes} {unit} {config_of(Path('shop'), 1).read_text()}"
+    monkeypatch.delenv("AWS_SECRET_ACCESS_KEY")
+    with pytest.raises(ClientError, match="needs the variables AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"):
+        up()
+
+
+def test_keys_are_stored_but_neither_passed_nor_printed(up: Up, unchecked: None) -> None:
+    given = {"archive.s3.endpoint": "http://127.0.0.1:1", KEYS[0]: "hidden-id", KEYS[1]: "hidden"}
+    cluster = up(archive="s3://bucket/shop", nodes=1, settings=given)
+    assert [values(name) for name in given] == [[value] for value in given.values()]
+    assert "hidden" not in f"{cluster.files.notes} {cluster.supervisor.nodes[0].arguments}"
+    options = [word for name, value in given.items() for word in ("--set", f"{name}={value}")]
+    voters = "1@127.0.0.1:1,2@127.0.0.1:2"
+    printed = run_here("quorum", "init", "--node-id", "1", "--voters", voters, "--dir", "m1", "--archive", "s3://bucket/shop", *options)[0]
+    assert "hidden" not in printed and f"with --set: {', '.join(KEYS)}" in printed and "--set archive.s3.endpoint=" in printed
+
+
+@pytest.mark.parametrize("is_protected", [False, True])
+def test_a_node_that_joins_asks_for_the_keys(is_protected: bool) -> None:
+    with pytest.raises(ClientError, match=f"give {', '.join(KEYS)} with --set"):
+        _copied_settings({URL: "s3://bucket/shop", **dict.fromkeys(KEYS)}, {}, is_protected=is_protected)
+
+
 def test_the_other_machines_get_the_archive_and_do_not_create_it(tmp_path: Path) -> None:
     place, voters = tmp_path / "backup", "1@127.0.0.1:1,2@127.0.0.1:2"
     options = ("--node-id", "1", "--voters", voters, "--dir", str(tmp_path / "m1"), "--brokers", "2", "--archive", str(place))
     (line,) = [line for line in run_here("quorum", "init", *options)[0].splitlines() if "quorum init" in line]
-    place.rmdir()
+    shutil.rmtree(place)
     assert "the archive can't be used" in run_here(*shlex.split(line)[1:])[1]
     configs = list(tmp_path.rglob("server.properties"))
     assert len(configs) == 4 and not place.exists()
