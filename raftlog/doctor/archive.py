@@ -1,11 +1,22 @@
-"""Asks the brokers for the state of the archive."""
+"""Finds the state of the archive: by asking the brokers, or from their settings."""
 
 from __future__ import annotations
+
+import os
+from collections.abc import Iterator, Sequence
+from typing import TYPE_CHECKING
 
 from raftlog.admin.queries.configs import BROKER, Resource, describe_configs
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
+from raftlog.config.archive_url import parse_url
 from raftlog.protocol.archive_report import CONFIG_NAME, ArchiveReport
+
+from .facts import Damage
+from .findings import listed
+
+if TYPE_CHECKING:
+    from raftlog.config.node import Settings
 
 
 def archive_reports(brokers: Brokers) -> dict[int, ArchiveReport | None]:
@@ -18,3 +29,15 @@ def archive_reports(brokers: Brokers) -> dict[int, ArchiveReport | None]:
         except ValueError as error:
             raise ClientError(f"the report of broker {node} on the archive can't be read: {error}") from None
     return found
+
+
+def damages_of_archive(brokers: Sequence[Settings]) -> Iterator[Damage]:
+    """Report brokers of one directory that disagree about their archive, and a directory that is missing. No bucket is asked."""
+    urls = {url: [each.node_id for each in brokers if each.archive_url == url] for url in sorted({each.archive_url for each in brokers})}
+    if len(urls) > 1:
+        places = "; ".join(f"{url or 'not set'} on {listed(nodes, 'broker')}" for url, nodes in urls.items())
+        yield Damage(f"archive.url is {places}", "All brokers need the same archive. If a topic is tiered, one without it is refused.")
+    for place in map(parse_url, filter(None, urls)):
+        if isinstance(place, str) and not os.path.isdir(place):
+            meaning = "The nodes start, but nothing is archived, and records that have left the disks can't be read. Mount its drive."
+            yield Damage(f"the archive {place} is missing", meaning, path=place)

@@ -37,6 +37,7 @@ from raftlog.text.display import size_text
 from raftlog.text.properties import read_text
 from raftlog.text.shell import shell_command
 
+from .archive import damages_of_archive
 from .aside import set_aside_in_directory
 from .certificates import damages_of_addresses
 from .checks.disks import HORIZONS_S
@@ -81,6 +82,8 @@ def read_directory(path: Path) -> Facts:
                 facts.set_aside = [*(facts.set_aside or ()), set_aside_in_directory(place, newest.image, damages)]
         unfit = why_not_all_start(path) if (path / CONFIG_FILE).exists() else []
         damages += [Damage(text, "Not all brokers of this machine can start.", path=str(path)) for text in unfit]
+        unknown = load(UNKNOWN_NODE)
+        damages += damages_of_archive([settings for _, settings in metadata if settings.is_broker and settings != unknown])
         damages[:0] = [*mixed_clusters(nodes), *quorum_damages(path, controllers)]
     except OSError as error:
         raise file_error(error.filename or path, error) from None

@@ -143,7 +143,7 @@ def prepare_node(
         check_machine_options(overrides, brokers=brokers, node_id=node_id, voters=voters, host=host, is_controller=controller is not None)
         more = {MACHINE_SETTING: machine_name(host, node_id)} | more | own_disks(overrides, node_id)
     if archive is not None and not is_joining:
-        begin_archive(more, home=directory, cluster_id=None)
+        begin_archive(more, home=directory, cluster_id=found_cluster_id(data))
     protection = _open_protection(directory, is_joining=is_joining, authority_key=authority_key) if secure else None
     if protection is not None:
         more = protection.node_settings(directory / CERTIFICATE_FILE) | more
@@ -189,7 +189,7 @@ def prepare_node(
         protection=protection,
         further_ids=tuple(further_ids(node_id, brokers) or (prepared_nodes(directory) if pairs.get(MACHINE_SETTING) else ())),
         archive_notes=(f"archive: {pairs[URL]}", *notes) if pairs.get(URL) else (),
-        archive_problem=why_unusable(pairs, cluster_id=cluster_id) if is_joining and pairs.get(URL) else None,
+        archive_problem=why_unusable(pairs, cluster_id=cluster_id) if is_joining and pairs.get(URL) and not settings.archive_read_only else None,
     )
 
 

@@ -99,6 +99,17 @@ def test_the_tools_know_the_archive_and_its_topic(cluster: Cluster, tmp_path: Pa
     assert list(diagnose_directory(segment.parent.parent, ignore=["disk-space"])) == []
 
 
+def test_tiering_is_switched_off_as_the_manual_says(cluster: Cluster, tmp_path: Path) -> None:
+    def alter(*configs: str) -> None:
+        output(cluster, "topics", "alter", "orders", *(word for config in configs for word in ("--config", config)))
+
+    alter("remote.log.copy.disable=true", "local.retention.ms=-2", "local.retention.bytes=-2")
+    assert [record.value for record in cluster.records("orders")] == VALUES
+    alter("remote.storage.enable=false", "remote.log.delete.on.disable=true")
+    cluster.wait_until(lambda: not list(tmp_path.glob("archive/orders-*/0/*.log")))
+    assert len(cluster.records("orders")) <= 3
+
+
 def findings_until(cluster: Cluster, *parts: str) -> str:
     """Return the doctor's notes and findings about the archive as soon as they have all these parts."""
 

@@ -16,10 +16,11 @@ from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
 from raftlog.client.session import Session
 from raftlog.core.tiering.owners import Link
+from raftlog.doctor.diagnosis import diagnose_directory
 from raftlog.local.archive_options import KEYS, NEW_CLUSTER, URL
 from raftlog.local.first_start import FirstStart
 from raftlog.local.joining import _copied_settings, add_node
-from raftlog.local.node_files import config_of, prepared_nodes, read_properties
+from raftlog.local.node_files import config_of, edit_properties, prepared_nodes, read_properties
 from raftlog.local.unit import unit_of
 from raftlog.local.up import OpenCluster, open_cluster
 from raftlog.local.up_options import UpOptions
@@ -84,6 +85,17 @@ def test_a_new_cluster_remembers_its_archive_and_creates_it_only_once(up: Up, tm
         with pytest.raises(ClientError, match="has the archive"):
             up(**options)
     assert values(URL) == [str(place)] * 3 and not Path("other").exists()
+
+
+def test_the_doctor_finds_a_missing_archive_and_a_broker_without_it(up: Up, tmp_path: Path) -> None:
+    def texts() -> list[str]:
+        return [finding.text for finding in diagnose_directory("shop", ignore=["disk-space"])]
+
+    up(archive="backup", nodes=2)
+    assert texts() == []
+    shutil.rmtree(place := tmp_path / "backup")
+    edit_properties(config_of(Path("shop"), 2), {URL: None})
+    assert texts() == [f"archive.url is not set on broker 2; {place} on broker 1", f"the archive {place} is missing"]
 
 
 def test_an_existing_cluster_gets_an_archive_but_no_tiering(up: Up, tmp_path: Path) -> None:
