@@ -52,7 +52,11 @@ def of_store(settings: Mapping[str, str]) -> dict[str, str]:
 
 
 def store_settings(text: str, overrides: Mapping[str, str], *, tell: Callable[[str], object]) -> dict[str, str]:
-    """Return `archive.url` and `archive.s3.…`, from `overrides` or else from variables. `tell` gets what AWS's gave. Raises ClientError."""
+    """Return `archive.url` and `archive.s3.…`, from `overrides` or else from variables. Raises ClientError.
+
+    Keys from variables are left out, and `settings_of_store` finds them there. `tell` gets a line about each such choice.
+    """
+    from raftlog.config.variables import variable_of
     from raftlog.storage.stores import opening
 
     url = absolute_url(text)
@@ -65,7 +69,9 @@ def store_settings(text: str, overrides: Mapping[str, str], *, tell: Callable[[s
     if chosen:
         stored = ", ".join(f"{name}={value}" for name, value in chosen.items())
         tell(f"from the AWS variables: {stored}. The keys are not stored, so each start needs {' and '.join(KEY_VARIABLES)}")
-    return given | chosen
+    if left_out := [name for name in KEYS if name in given and name not in overrides]:
+        tell(f"keys from variables are not stored, so each start needs {' and '.join(map(variable_of, left_out))}")
+    return {name: value for name, value in given.items() if name not in left_out} | chosen
 
 
 def _with_absolute_paths(settings: Mapping[str, str]) -> dict[str, str]:

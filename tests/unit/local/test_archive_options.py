@@ -17,7 +17,7 @@ from raftlog.client.errors import ClientError
 from raftlog.client.session import Session
 from raftlog.core.tiering.owners import Link
 from raftlog.doctor.diagnosis import diagnose_directory
-from raftlog.local.archive_options import KEYS, NEW_CLUSTER, URL
+from raftlog.local.archive_options import KEYS, NEW_CLUSTER, URL, settings_of_store
 from raftlog.local.first_start import FirstStart
 from raftlog.local.joining import _copied_settings, add_node
 from raftlog.local.node_files import config_of, edit_properties, prepared_nodes, read_properties
@@ -155,6 +155,13 @@ def test_keys_are_stored_but_neither_passed_nor_printed(up: Up, unchecked: None)
     voters = "1@127.0.0.1:1,2@127.0.0.1:2"
     printed = run_here("quorum", "init", "--node-id", "1", "--voters", voters, "--dir", "m1", "--archive", "s3://bucket/shop", *options)[0]
     assert "hidden" not in printed and f"with --set: {', '.join(KEYS)}" in printed and "--set archive.s3.endpoint=" in printed
+
+
+def test_a_secret_in_a_variable_stays_out_of_the_files(up: Up, unchecked: None, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("RAFTLOG_ARCHIVE_S3_SECRET_ACCESS_KEY", "hidden")
+    notes = up(archive="s3://bucket/shop", nodes=1, settings={"archive.s3.endpoint": "http://127.0.0.1:1", KEYS[0]: "id"}).files.notes
+    assert "each start needs RAFTLOG_ARCHIVE_S3_SECRET_ACCESS_KEY" in notes[1] and values(KEYS[1]) == [None]
+    assert settings_of_store(read_properties(config_of(Path("shop"), 1))).archive_s3_secret_access_key == "hidden"
 
 
 @pytest.mark.parametrize("is_protected", [False, True])
