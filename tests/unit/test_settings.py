@@ -88,7 +88,13 @@ def test_the_same_settings_are_dynamic_as_in_kafka() -> None:
         "cordoned.log.dirs",
         "errors.deadletterqueue.group.enable",
         "group.streams.assignment.interval.ms",
+        "remote.fetch.max.wait.ms",
+        "remote.list.offsets.request.timeout.ms",
+        "remote.log.manager.copy.max.bytes.per.second",
+        "remote.log.manager.fetch.max.bytes.per.second",
+        *("archive.claim", "archive.deleted.topics.retention.ms", "archive.exclude.topics", "archive.interval.ms", "archive.schemas.topics"),
     }
+    of_topics.remove("archive.read.only")  # It is raftlog's own, and a rehearsal must not begin to write while it runs.
     dynamic = {name for name, key in KEYS.items() if key.mode is not UpdateMode.READ_ONLY}
     assert {name for name in dynamic - others if not name.startswith(("log.cleaner.", "ssl.", "sasl.", "schema.registry."))} <= of_topics <= dynamic
 
