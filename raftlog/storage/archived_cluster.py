@@ -35,10 +35,12 @@ async def read_owner(store: ObjectStore) -> Link | None:
         key = link_key(numbers[-1])
         try:
             link = unpack(key, await store.get(key), Link, version=owners.VERSION)
+            if link.number != numbers[-1]:
+                raise ObjectDamaged(f"{key} in the archive is damaged: it has the content of another object")
         except ObjectMissing:
             continue
-        if link.number != numbers[-1]:
-            raise ObjectDamaged(f"{key} in the archive is damaged: it has the content of another object")
+        except ObjectDamaged as error:
+            raise ObjectDamaged(f"{error}. If this lasts, delete that object: the link before it then names the owner") from None
         return link
     raise StoreError(f"the archive lists objects below {OWNERS} that it does not have")
 
