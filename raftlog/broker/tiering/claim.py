@@ -12,7 +12,7 @@ from typing import Final
 from raftlog.background import OccasionalWork
 from raftlog.broker.cluster.metadata import MetadataFollower
 from raftlog.config.node import Settings
-from raftlog.core.tiering.owners import MISSING, Link, has_claimed, link_key, refusal, tokens_of
+from raftlog.core.tiering.owners import NOT_FOUND, Link, has_claimed, link_key, refusal, tokens_of
 from raftlog.environment import Clock, ObjectStore
 from raftlog.errors import ObjectMissing, StoreError
 from raftlog.ids import REMOTE_METADATA_TOPIC
@@ -58,7 +58,7 @@ class Claim:
         try:
             await self._store.size(link_key(0))
         except ObjectMissing:
-            raise self.refused(MISSING.partition(". If")[0]) from None
+            raise self.refused(NOT_FOUND) from None
 
     async def confirm(self) -> Link:
         """Return the newest link if the store, asked after this call began, shows that the archive is this cluster's. Raises StoreError.

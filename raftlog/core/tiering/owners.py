@@ -13,7 +13,6 @@ from typing import Final, NamedTuple
 
 from msgspec import Struct
 
-from raftlog.config.archive import CLAIM_SETTING
 from raftlog.core.metadata.entities import EMPTY
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.core.metadata.records import RESOURCE_BROKER, ConfigRecord
@@ -26,8 +25,9 @@ ALL_BROKERS: Final = (RESOURCE_BROKER, "")
 NEW: Final = "new"  # The values of `archive.claim`.
 TAKE: Final = "take"
 
-_REQUEST: Final = f"run `raftlog configs set broker default {CLAIM_SETTING}="
-MISSING: Final = f"is missing or empty. Mount its drive, or check archive.url. If it is lost for good, {_REQUEST}{NEW}`"
+_RUN_TAKE: Final = "run `raftlog configs set broker default archive.claim=take`"
+NOT_FOUND: Final = "is missing or empty. Mount its drive, or check archive.url"
+MISSING: Final = NOT_FOUND + ". If it is lost for good, run `raftlog configs set broker default archive.claim=new`"
 UNCLAIMED: Final = f"is not claimed yet. If this lasts, see the log of the broker that leads {REMOTE_METADATA_TOPIC}-0"
 
 _KEY: Final = re.compile(re.escape(OWNERS) + "([0-9]{20})")
@@ -104,5 +104,5 @@ def refusal(owner: Link | None, tokens: Collection[Token], cluster_id: str) -> s
     if owner.token in tokens:
         return None
     if tokens and owner.token[:2] < min(tokens)[:2]:
-        return f"is older than the one that this cluster has used. Connect the right one, or if that is lost, {_REQUEST}{TAKE}`"
-    return f"is used by a copy of this cluster's directories. Stop one of the two clusters. If the other one is gone for good, {_REQUEST}{TAKE}`"
+        return f"is older than the one that this cluster has used. Connect the right one, or if that is lost, {_RUN_TAKE}"
+    return f"is used by a copy of this cluster's directories. Stop one of the two clusters. If the other one is gone for good, {_RUN_TAKE}"
