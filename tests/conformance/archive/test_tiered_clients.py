@@ -67,17 +67,15 @@ def test_committed_records_and_times_are_found_in_the_archive(cluster: Cluster) 
 
 def test_a_new_replica_copies_only_the_local_tail_and_can_lead(cluster: Cluster) -> None:
     leader = cluster.leader_of("orders")
-    late, other = sorted(set(cluster.running) - {leader})
+    late = next(node_id for node_id in cluster.newest_image().partition(("orders", 0)).replicas if node_id != leader)  # It is elected next.
     cluster.kill(late)
     committed = fill(cluster)
     cluster.restart(late)
     cluster.wait_until(lambda: late in cluster.in_sync_replicas("orders"))
     assert log_of(cluster, late).earliest_offset == 0
     assert log_of(cluster, late).log_start_offset > COUNT * 0.9
-    for node_id in (other, leader, other):
-        if cluster.leader_of("orders") != late:
-            cluster.stop(node_id)
-            cluster.restart(node_id)
+    cluster.stop(leader)
+    cluster.restart(leader)
     assert cluster.leader_of("orders") == late
     consumer = consumer_of(cluster)
     assert [message.value() for message in consumer.consume(len(committed), TIMEOUT_S)] == committed
