@@ -188,11 +188,13 @@ def test_an_empty_mount_point_is_an_outage_until_the_operator_begins_a_new_archi
 
 def test_a_deleted_topic_stays_for_its_time(place: Path) -> None:
     with cluster_for(place) as cluster, Admin(cluster.bootstrap_servers) as admin:
-        for name, config in (("orders", TIERED), ("kept", TIERED), ("prices", {"cleanup.policy": "compact"})):
+        for name, config in (("orders", TIERED), ("kept", TIERED), ("prices", {"remote.storage.enable": "false"})):
             cluster.create_topic(name, config=config)
         for name in ("orders", "kept"):
             produce(cluster, name)
             archived(cluster, 60, name)
+        produce(cluster, "prices")
+        eventually(lambda: files(place, "raftlog/copies/prices-*/*/*"))
         before, kept = files(place, "orders-*/*/*"), files(place, "kept-*/*/*")
         admin.delete_topics(["orders", "prices"])
         eventually(lambda: {"orders", "prices"} <= deleted(place).keys())
@@ -204,6 +206,7 @@ def test_a_deleted_topic_stays_for_its_time(place: Path) -> None:
         cluster.clock.advance(days=2)
         eventually(lambda: not files(place, "raftlog/deleted/*"))
         assert (files(place, "orders-*/*/*"), files(place, "kept-*/*/*")) == (set(), kept)
+        eventually(lambda: not files(place, "raftlog/copies/prices-*/*/*"))
         assert not any(remote.finished for name, remote in tiering(cluster).archive.topic.catalog.partitions.items() if name.topic == "orders")
 
 
