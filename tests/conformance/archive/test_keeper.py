@@ -64,10 +64,11 @@ def refusal(cluster: Cluster, words: str) -> str:
 
 
 def produce(cluster: Cluster, topic: str = "orders", count: int = 60) -> None:
-    producer = Producer({"bootstrap.servers": cluster.bootstrap_servers, "batch.size": 5000})
-    for _ in range(count):
+    producer = Producer({"bootstrap.servers": cluster.bootstrap_servers})
+    for number in range(1, count + 1):
         producer.produce(topic, b"x" * 1000)
-    assert producer.flush(WAIT_S) == 0
+        if number % 5 == 0:  # Requests that arrive together may share a segment beyond its size.
+            assert producer.flush(WAIT_S) == 0
 
 
 def archived(cluster: Cluster, end_offset: int, topic: str = "orders") -> None:
