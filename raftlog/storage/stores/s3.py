@@ -36,6 +36,7 @@ _HINTS: Final = {
     400: "check archive.s3.region and archive.s3.endpoint",
     401: "check the credentials",
     403: "check the credentials, their permissions, the bucket's name and this machine's clock",
+    404: "check archive.s3.endpoint",
 }
 _CAUSES: Final = {
     "InvalidCertificate": "its certificate is not valid for it, or not trusted; see archive.s3.ca.location",
@@ -90,7 +91,7 @@ class S3Store:
             cause = next((words for mark, words in _CAUSES.items() if mark in text), system[1] if system else "it gave no valid answer")
             return StoreError(f"{where}: the request to the server failed: {cause}")
         number = int(status[1]) if status else 0
-        if number == 404 and (code is None or code[1] == "NoSuchKey"):
+        if code and code[1] == "NoSuchKey":  # A bare 404 may come from a proxy, or from another server.
             return ObjectMissing(f"{where} is missing")
         answer = " ".join(found[1] for found in (status, code) if found)
         error = _Answered(f"{where}: the server answered {answer}" + (f"; {_HINTS[number]}" if number in _HINTS else ""))
@@ -184,8 +185,8 @@ class S3Store:
     async def size(self, key: str) -> int:
         try:
             return (await self._ask(key, obstore.head_async(self._client, checked_key(key))))["size"]
-        except (ObjectMissing, _Answered):
-            await self.get(key, end=1)  # Unlike the response to HEAD, this one says what is wrong, such as a missing bucket.
+        except _Answered:
+            await self.get(key, end=1)  # Unlike the response to HEAD, this one says what is wrong: a missing object, bucket or permission.
             return (await self._ask(key, obstore.head_async(self._client, key)))["size"]
 
     async def list(self, prefix: str) -> AsyncIterator[StoredObject]:

@@ -10,7 +10,7 @@ import ssl
 import sys
 import threading
 import traceback
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Iterator
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
@@ -40,15 +40,18 @@ class Handler(BaseHTTPRequestHandler):
         if self.command == "PUT":
             self.server.objects[self.path] = content
         status, body = (200, b"") if self.path in self.server.objects else (404, b"<Error><Code>NoSuchKey</Code></Error>")
-        if self.server.refusal:
-            status, body = self.server.refusal, f"<Error><Code>Refused</Code>\n<Request>{self.headers}</Request></Error>".encode()
+        if self.command == "POST":
+            status, body = 200, b"<InitiateMultipartUploadResult><UploadId>1</UploadId></InitiateMultipartUploadResult>"
+        elif self.server.refusal:
+            status, body = self.server.refusal, f"<Error>\n<Request>{self.headers}</Request></Error>".encode()
         self.send_response(status)
         for name, value in {"Content-Length": len(body), "ETag": '"1"', "Last-Modified": self.date_time_string()}.items():
             self.send_header(name, str(value))
-        self.end_headers()
-        self.wfile.write(b"" if self.command == "HEAD" else body)
+        with contextlib.suppress(ConnectionError):  # An abort ends the other requests of its upload.
+            self.end_headers()
+            self.wfile.write(b"" if self.command == "HEAD" else body)
 
-    do_GET = do_PUT = do_HEAD = do_POST = answer
+    do_GET = do_PUT = do_HEAD = do_POST = do_DELETE = answer
 
     def log_message(self, *_: object) -> None:
         pass
@@ -175,6 +178,32 @@ def test_an_error_does_not_repeat_credentials_from_the_environment(status: int, 
     assert len(server.requests) == (3 if status == 503 else 1)
     assert not isinstance(raised.value, ObjectMissing)
     assert "hunter2" not in "".join(traceback.format_exception(raised.value))
+
+
+def test_only_a_server_of_s3_can_say_that_an_object_is_missing() -> None:
+    async def size(endpoint: str) -> int:
+        return await open_url("s3://bucket", KEYS | {"archive.s3.endpoint": endpoint}).size("a")
+
+    with serving() as server:
+        with pytest.raises(ObjectMissing):
+            asyncio.run(size(server.url))
+        server.refusal = 404
+        with pytest.raises(StoreError, match=r"answered 404; check archive\.s3\.endpoint$"):
+            asyncio.run(size(server.url))
+
+
+def test_an_upload_takes_few_parts_ahead_and_is_aborted_if_one_is_refused() -> None:
+    blocks = iter([bytes(2**20)] * 100)
+
+    async def parts() -> AsyncIterator[bytes]:
+        for block in blocks:
+            yield block
+
+    with serving() as server, pytest.raises(StoreError, match="answered 403"):
+        server.refusal = 403
+        asyncio.run(open_url("s3://bucket", KEYS | {"archive.s3.endpoint": server.url}).put_parts("a", parts()))
+    assert len(list(blocks)) >= 100 - 12
+    assert [request[:2] for request in server.requests if request[0] != "PUT"] == [("POST", "/bucket/a?uploads="), ("DELETE", "/bucket/a?uploadId=1")]
 
 
 def test_a_server_that_ignores_conditions_is_noticed(caplog: pytest.LogCaptureFixture) -> None:
