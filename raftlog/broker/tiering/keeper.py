@@ -23,7 +23,7 @@ from raftlog.core.metadata.entities import EMPTY
 from raftlog.core.metadata.image import MetadataDelta, MetadataImage
 from raftlog.core.tiering.envelope import NewerFormat
 from raftlog.core.tiering.owners import ALL_BROKERS
-from raftlog.core.tiering.state import Head, Stamp, State, encode_state, is_archived, state_key
+from raftlog.core.tiering.state import Head, Stamp, State, carried_settings, encode_state, is_archived, state_key
 from raftlog.errors import ObjectDamaged, StoreError
 from raftlog.slices import in_slices
 from raftlog.storage.archived_cluster import read_state, state_keys
@@ -121,7 +121,8 @@ class Keeper:
             self._compared_ms = clock.monotonic_ms()
             return 0
         image, taken_ms = self._metadata.image, clock.monotonic_ms()
-        head = Head(cluster_id=link.cluster_id, stamp=Stamp(link.generation, link.number, image.offset), written_ms=clock.wall_ms())
+        stamp = Stamp(link.generation, link.number, image.offset)
+        head = Head(cluster_id=link.cluster_id, stamp=stamp, written_ms=clock.wall_ms(), settings=carried_settings(archive.settings))
         key = state_key(head.stamp)
         if keys and keys[0] > key:
             raise StoreError(f"another broker has written the newer state {keys[0]}")

@@ -18,7 +18,8 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from raftlog.config.archive import CLAIM_SETTING
-from raftlog.config.node import key_of
+from raftlog.config.node import KEYS, Settings, key_of
+from raftlog.config.types import text_of
 from raftlog.core.metadata import records as r
 from raftlog.core.metadata.entities import EMPTY, Topic
 from raftlog.core.metadata.image import NOTHING, MetadataImage, partition_record
@@ -33,6 +34,13 @@ DELETED: Final = "raftlog/deleted/"
 VERSION: Final = 1
 RECORDS_PER_SLICE: Final = 50  # About a millisecond.
 INFLATED_BYTES: Final = 2**16  # So much is decompressed at a time.
+
+# A state has the settings that decide about records, groups and rights. Those about the machines and the number of replicas stay behind.
+_CARRIED: Final = re.compile(
+    r"(log|offsets?|transaction(al)?|group|share|compression|errors|remote|producer|message|unclean|authorizer|super|schema)\..*"
+    r"|num\.partitions|auto\.create\..*|delete\.topic\..*|allow\.everyone\..*|archive\.(interval|exclude|deleted|schemas)\..*"
+)
+_NOT_CARRIED: Final = re.compile(r"log\.dirs?|.*\.replication\.factor|.*\.min\.isr")
 
 _LENGTH: Final = struct.Struct(">I")
 _STAMP: Final = "([0-9]{10})-([0-9]{20})-([0-9]{20})"
@@ -56,6 +64,7 @@ class Head(Struct, frozen=True, kw_only=True):
     stamp: Stamp
     written_ms: int
     left_out: tuple[str, ...] = ()  # The names of the dynamic broker configs that are secret.
+    settings: dict[str, str] = {}  # In a state: those of its writer that a restored cluster needs, unless they have their defaults.
     is_deleted: bool = False  # In a note: a request has deleted the topic. Otherwise it is only missing, and its objects stay.
 
 
@@ -99,6 +108,17 @@ def is_archived(name: str) -> bool:
     """Return True if states have this dynamic broker config. As in Kafka, one of an unknown name counts as a password."""
     key = key_of(name)
     return key is not None and not key.is_sensitive and name != CLAIM_SETTING
+
+
+def is_carried(name: str) -> bool:
+    """Return True if states have this setting."""
+    return is_archived(name) and _CARRIED.fullmatch(name) is not None and _NOT_CARRIED.fullmatch(name) is None
+
+
+def carried_settings(settings: Settings) -> dict[str, str]:
+    """Return the value for `Head.settings`."""
+    values = ((name, getattr(settings, key.field), key.default) for name, key in KEYS.items() if key.field and is_carried(name))
+    return {name: text_of(value) or "" for name, value, default in values if value != default}
 
 
 def encode_state(head: Head, image: MetadataImage) -> Generator[None, None, bytes]:
