@@ -5,12 +5,14 @@ from __future__ import annotations
 import logging
 import uuid
 from collections.abc import Callable
+from typing import Final
 
 from raftlog.broker.cluster.dynamic_settings import DynamicSettings
 from raftlog.config.node import Settings
 from raftlog.controller.controller import Controller
 from raftlog.core.metadata import records as r
 from raftlog.core.metadata.features import SUPPORTED_FEATURES, bootstrap_records
+from raftlog.core.metadata.image import MetadataDelta, MetadataImage
 from raftlog.environment import Environment
 from raftlog.errors import StorageError
 from raftlog.ids import NodeId
@@ -34,6 +36,8 @@ from raftlog.server.controller_registration import Registrar
 from raftlog.server.dispatch.api import Listeners
 from raftlog.server.dispatch.quotas import QuotaMeter
 from raftlog.server.dispatch.serving import decide_by, make_listeners, make_router, reachable
+
+KEPT_AFTER_RESTORE: Final = (r.FeatureLevelRecord, r.UserScramCredentialRecord, r.AccessControlEntryRecord)
 
 logger = logging.getLogger(__name__)
 
@@ -61,6 +65,7 @@ class ControllerRole:
         self._on_leader = on_leader
         self._on_fatal = on_fatal
         self.is_refused = False  # The other voters know a newer metadata log of this node.
+        self._is_restore_done = False
         self.controller = Controller(settings, environment, cluster_id=cluster_id, on_leadership=self._leadership_changed)
         self.quorum = Quorum(
             settings=settings,
@@ -111,6 +116,8 @@ class ControllerRole:
     async def start(self) -> None:
         """Open the ports, recover the metadata log, and join the quorum. Raises RaftlogError."""
         self.controller.bootstrap = _bootstrap(self._settings, self._environment)
+        if any(isinstance(record, r.TopicRecord) for record in self.controller.bootstrap):
+            self.controller.subscribe(self._forget_restored)
         for listener in self.listeners.values():
             await listener.start()
         await self.quorum.start()
@@ -125,6 +132,19 @@ class ControllerRole:
             ("quorum", self.quorum.close),
             *((f"listener {name}", listener.close) for name, listener in self.listeners.items()),
         )
+
+    def _forget_restored(self, image: MetadataImage, _: MetadataDelta) -> None:
+        """Take the topics of a restore out of `bootstrap.checkpoint` once the log has them. After a loss of the log, they would be outdated."""
+        if self._is_restore_done or not image.features:
+            return
+        self._is_restore_done = True
+        begin, *records, end = self.controller.bootstrap
+        kept = [record for record in records if isinstance(record, KEPT_AFTER_RESTORE)]
+        self.controller.bootstrap = [begin, *kept, end]
+        try:
+            write_bootstrap_checkpoint(self._environment.files, self._settings.metadata_directory, [r.encode(record) for record in kept])
+        except StorageError as error:
+            logger.warning("%s keeps the restored topics until the next start: %s", BOOTSTRAP_FILE, error)
 
     def _quorum_stopped(self, error: BaseException) -> None:
         self.is_refused = isinstance(error, Replaced)
