@@ -9,6 +9,10 @@ A whole cluster, for `raftlog up`, `status` and `down`:
   base_port.py      moves its ports                        growth.py        adds nodes
   vanished.py       notices lost nodes
 
+A new cluster from an archive:
+  restore.py        the order of the steps                 restore_files.py its options and its directory
+  restored_access.py  its certificates and users
+
 One node:
   new_node.py       prepares it from options               joining.py       prepares it for a running cluster
   neighbours.py     finds nodes that have not started      certificates.py  issues its certificate again

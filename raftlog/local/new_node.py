@@ -132,7 +132,7 @@ def prepare_node(
     cluster_id = check_cluster_id(cluster_id) if cluster_id is not None else found_cluster_id(data) or _new_cluster_id(directory)
     replication = cluster_settings(len(clients))
     clients[node_id] = listener = listener or clients.get(node_id, f"{host_of(controller or '') or '127.0.0.1'}:{CLIENT_PORT}")
-    metrics = _addresses_of(voters, METRICS_PORT, brokers)
+    metrics = addresses_of_voters(voters, METRICS_PORT, brokers)
     metrics.setdefault(node_id, f"{host_of(listener)}:{METRICS_PORT}")
     notes: list[str] = []
     if archive is not None:
@@ -327,13 +327,13 @@ def check_is_new(path: Path, node_id: int) -> None:
 def _client_addresses(voters: str, node_id: int, listener: str | None, brokers: int) -> dict[int, str]:
     """An address for the clients of each voter. Voters on one host begin at the port that gives this node its `listener`."""
     if not (text := (listener or "").rpartition(":")[2]).isdecimal():
-        return _addresses_of(voters, CLIENT_PORT, brokers)
-    found, port = _addresses_of(voters, int(text), brokers), int(text)
+        return addresses_of_voters(voters, CLIENT_PORT, brokers)
+    found, port = addresses_of_voters(voters, int(text), brokers), int(text)
     first_ports = range(port, max(port - len(found) * (brokers + 1), 0), -1) if node_id in found else ()
-    return next((tried for first in first_ports if (tried := _addresses_of(voters, first, brokers))[node_id] == listener), found)
+    return next((tried for first in first_ports if (tried := addresses_of_voters(voters, first, brokers))[node_id] == listener), found)
 
 
-def _addresses_of(voters: str, first_port: int, brokers: int) -> dict[int, str]:
+def addresses_of_voters(voters: str, first_port: int, brokers: int) -> dict[int, str]:
     """An address for each voter: its host with `first_port`, or the next free port if voters share a host. Each needs `brokers` ports."""
     hosts = voters_of({"controller.quorum.voters": voters})
     taken = set(hosts.values())

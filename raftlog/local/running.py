@@ -20,6 +20,7 @@ from .processes import STOP_TIMEOUT_S
 
 LOCK_FILE: Final = ".up.lock"  # It has the id of the process.
 RUNNING_FILE: Final = ".up.running"  # It stays if that process is killed, until its nodes are known to have ended.
+RESTORE_FOLDER: Final = ".restore"  # It is there while `raftlog restore` has not written everything.
 LOCKS_OF_NODES: Final = "node-*/*/.lock"
 SERVICES_FILE: Final = ".services.json"  # The addresses of the console and the registry while they run.
 LOG_OF_UP: Final = "up.log"  # With --detach.

@@ -20,7 +20,7 @@ from .beside import Beside
 from .cluster_files import ClusterFiles, prepare_cluster
 from .first_start import READY_S_MAX, FirstStart
 from .node_files import config_of
-from .running import locked
+from .running import RESTORE_FOLDER, locked
 from .supervisor import NodeProcess, NodeState, Supervisor
 from .up_options import UpOptions
 from .up_watch import ClusterView, Watch
@@ -83,6 +83,8 @@ def open_cluster(options: UpOptions, *, warn: Callable[[str], object] = warnings
     """Lock the directory, and create or update the cluster in it. Raises ClientError."""
     opened_s = time.monotonic()
     with locked(options.directory):
+        if (options.directory / RESTORE_FOLDER).exists():
+            raise ClientError(f"the restore into {options.directory} was interrupted: repeat `raftlog restore`, or delete that directory")
         files = prepare_cluster(options, warn=warn)
         nodes = [_node_process(options, number, address) for number, address in files.addresses.items()]
         yield OpenCluster(options, files, Supervisor(nodes), opened_s)

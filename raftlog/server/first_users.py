@@ -41,12 +41,17 @@ class FirstUser(NamedTuple):
 
 def write_first_users(metadata_directory: str, users: Iterable[FirstUser], settings: Iterable[tuple[str, str]] = ()) -> None:
     """Write `bootstrap.checkpoint` of a controller that has not been started yet. `settings` are for all brokers. Raises StorageError."""
+    first: list[r.MetadataRecord] = [*bootstrap_records()[1:-1], *user_records(users)]
+    first += [r.ConfigRecord(resource_type=RESOURCE_BROKER, resource_name="", name=name, value=value) for name, value in settings]
+    write_bootstrap_checkpoint(OsFiles(), metadata_directory, [r.encode(record) for record in first], now_ms=time.time_ns() // 1_000_000)
+
+
+def user_records(users: Iterable[FirstUser]) -> list[r.MetadataRecord]:
+    """Return the credentials of the users, and the ACLs of the programs among them."""
     users = tuple(users)
     acls = (_acl(user.name, resource_type, operation) for user in users if user.is_program for resource_type, operation in RIGHTS_OF_PROGRAMS)
     denials = (_acl(user.name, ResourceType.TOPIC, Operation.WRITE, SCHEMAS_TOPIC, Permission.DENY) for user in users if user.is_program)
-    first: list[r.MetadataRecord] = [*bootstrap_records()[1:-1], *map(_credential, users), *acls, *denials]
-    first += [r.ConfigRecord(resource_type=RESOURCE_BROKER, resource_name="", name=name, value=value) for name, value in settings]
-    write_bootstrap_checkpoint(OsFiles(), metadata_directory, [r.encode(record) for record in first], now_ms=time.time_ns() // 1_000_000)
+    return [*map(_credential, users), *acls, *denials]
 
 
 def _credential(user: FirstUser) -> r.MetadataRecord:

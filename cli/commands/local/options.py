@@ -9,3 +9,4 @@ import typer
 
 DirectoryOption = Annotated[Path, typer.Option("--dir", "-d", help="The directory of the cluster's configuration, data and logs.")]
 DIRECTORY_DEFAULT: Final = Path("raftlog-data")
+NODES_MAX: Final = 32

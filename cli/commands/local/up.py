@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import signal
 import sys
-from typing import Annotated, Final
+from typing import Annotated
 
 import typer
 
@@ -22,10 +22,8 @@ from ...options import ArchiveOption, SetOption, parse_pairs
 from ...terminal.background import go_to_background
 from ...terminal.output import print_text, print_warning
 from ...terminal.signals import check_interrupted
-from .options import DIRECTORY_DEFAULT, DirectoryOption
+from .options import DIRECTORY_DEFAULT, NODES_MAX, DirectoryOption
 from .up_view import JsonView, LiveView, View
-
-NODES_MAX: Final = 32
 
 
 def register(app: typer.Typer) -> None:

@@ -139,6 +139,11 @@ class Manifest(Struct, frozen=True, rename="camel", omit_defaults=True):
         """None if Kafka has written the segment."""
         return self.remote_log_segment_metadata.raftlog_checksums
 
+    @property
+    def indexes_bytes(self) -> int:
+        """The size of `.indexes`."""
+        return max(each.position + each.size for each in msgspec.structs.astuple(self.segment_indexes) if each is not None)  # type: ignore[no-any-return]
+
     def described(self) -> tuple[RemoteName, RemoteSegment]:
         """Return the segment as `__remote_log_metadata` has it. Raises ValueError."""
         found = self.remote_log_segment_metadata

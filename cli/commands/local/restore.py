@@ -1,0 +1,159 @@
+"""`raftlog restore`: make a new cluster from an archive."""
+
+from __future__ import annotations
+
+from dataclasses import asdict
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any, Final
+
+import typer
+
+from raftlog.client.progress import Progress
+from raftlog.text.display import counted, iso_time
+
+from ...command import CommandSession, command
+from ...exits import EXIT_FAILED, EXIT_OK
+from ...options import SetOption, parse_pairs
+from ...terminal.output import StatusLine, confirm, print_json, print_pairs, print_rows, print_text, print_warning
+from .options import DIRECTORY_DEFAULT, NODES_MAX, DirectoryOption
+
+if TYPE_CHECKING:
+    from raftlog.local.restore import Restore
+
+OF_PARTITIONS: Final = ("present", "missing", "unknown")  # The fields of a torn transaction.
+
+
+def register(app: typer.Typer) -> None:
+    examples = (
+        "restore s3://bucket/shop --dir new",
+        "restore /mnt/archive --dry-run",
+        "restore /mnt/archive --dir rehearsal --read-only --nodes 1 --base-port 19092 --deleted orders",
+    )
+    command(app, "restore", *examples, is_local=True)(restore)
+
+
+def restore(
+    session: CommandSession,
+    archive: Annotated[str, typer.Argument(metavar="URL", help="The archive: a directory, or s3://BUCKET/PREFIX.")],
+    directory: DirectoryOption = DIRECTORY_DEFAULT,
+    nodes: Annotated[int | None, typer.Option("--nodes", "-n", min=1, max=NODES_MAX, help="Number of nodes. Default: 3.")] = None,
+    voters: Annotated[
+        str | None, typer.Option("--voters", metavar="ID@HOST:PORT,…", help="Prepare a node for each of these machines, with its controller's port.")
+    ] = None,
+    base_port: Annotated[
+        int | None, typer.Option("--base-port", min=1, max=65535, help="The first port, as for `raftlog up`. Default: 9092.")
+    ] = None,
+    host: Annotated[
+        str | None, typer.Option("--host", metavar="ADDRESS", help="The address on which the nodes listen; 0.0.0.0: all. Default: 127.0.0.1.")
+    ] = None,
+    advertise: Annotated[
+        str | None,
+        typer.Option("--advertise", metavar="HOST", help="The name or address by which clients reach this machine. Default: its own."),
+    ] = None,
+    secure: Annotated[bool, typer.Option("--secure", help="Accept only TLS with a login. This is the default if the cluster was closed.")] = False,
+    insecure: Annotated[bool, typer.Option("--insecure", help="Give access to everybody who reaches the nodes, also if it was closed.")] = False,
+    security: Annotated[
+        Path | None, typer.Option("--security", help="A copy of the lost cluster's folder `security`, so that clients need no new files.")
+    ] = None,
+    topics: Annotated[
+        list[str] | None, typer.Option("--topic", "-t", metavar="PATTERN", help="Restore only such topics. Can be repeated. Default: all.")
+    ] = None,
+    deleted: Annotated[
+        list[str] | None, typer.Option("--deleted", metavar="TOPIC", help="Also restore this deleted topic, by name or id. Can be repeated.")
+    ] = None,
+    read_only: Annotated[bool, typer.Option("--read-only", help="Rehearse: the archive stays with its cluster, and is never written to.")] = False,
+    accept_loss: Annotated[bool, typer.Option("--accept-loss", help="Restore what is left if objects are missing or damaged.")] = False,
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only check the archive, and say what would be restored.")] = False,
+    yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask if the former cluster seems to be running.")] = False,
+    overrides: SetOption = None,
+) -> int:
+    """Make a new cluster from an archive, in an empty directory. Start it with `raftlog up`.
+
+    It has the topics, configs, groups, users, ACLs, quotas and schemas of the archive. Tiered records stay there, the others are downloaded.
+    The new cluster takes the archive over: the former one can neither upload nor delete any more. An interrupted restore can be repeated.
+    """
+    from raftlog.local.restore import RestoreOptions, restore_cluster
+
+    options = RestoreOptions(
+        archive=archive,
+        directory=directory,
+        nodes=nodes,
+        voters=voters,
+        base_port=base_port,
+        host=host,
+        advertise=advertise,
+        secure=secure,
+        insecure=insecure,
+        security=security,
+        settings=parse_pairs(overrides, "--set"),
+        topics=topics or (),
+        deleted=deleted or (),
+        read_only=read_only,
+        accept_loss=accept_loss,
+        dry_run=dry_run,
+    )
+    status = StatusLine()
+
+    def show(progress: Progress) -> None:
+        if progress.completed is None:
+            status.clear()
+            print_warning(progress.text)
+        else:
+            status.show(progress.text if progress.total is None else f"{progress.text}: {progress.completed:,.0f} of {progress.total:,.0f}")
+
+    try:
+        result = restore_cluster(options, confirm=lambda question: confirm(question, yes=yes), on_progress=show)
+    finally:
+        status.clear()
+    if session.as_json:
+        own = {"cluster_id": result.cluster_id, "read_only": read_only, "secure": result.is_secure, "start": result.start_commands}
+        print_json(own | asdict(result.findings) | {"torn_transactions": torn_rows(result)})
+    else:
+        show_findings(result)
+        show_next_steps(result, is_for_machines=voters is not None, read_only=read_only)
+    return EXIT_FAILED if result.findings.losses and not accept_loss else EXIT_OK
+
+
+def torn_rows(result: Restore) -> list[dict[str, Any]]:
+    return [
+        asdict(torn) | {name: [str(each) for each in getattr(torn, name)] for name in OF_PARTITIONS} | {"certain": torn.is_certain}
+        for torn in result.findings.torn_transactions
+    ]
+
+
+def time_text(time_ms: int | None) -> str | None:
+    return iso_time(time_ms) if time_ms else None
+
+
+def show_findings(result: Restore) -> None:
+    findings = result.findings
+    partitions = [asdict(each) | {"complete_until": time_text(each.complete_ms)} for each in findings.partitions]
+    deleted = [asdict(each) | {"deleted": time_text(each.deleted_ms)} for each in findings.deleted_topics]
+    torn = [row | {"first": time_text(row["first_ms"]), "last": time_text(row["last_ms"])} for row in torn_rows(result)]
+    for title, columns, rows in (
+        ("Partitions", ("topic", "partition", "source", "start", "end", "lost", "complete_until"), partitions),
+        ("Groups that are moved back", ("group", "topic", "partition", "former_offset", "offset", "reason"), list(map(asdict, findings.moved_back))),
+        ("Transactions that are torn, or may be", ("transactional_id", "certain", "count", "first", "last", *OF_PARTITIONS), torn),
+        ("Deleted topics, which --deleted restores", ("topic", "topic_id", "deleted"), deleted),
+    ):
+        if rows:
+            print_text(f"{title}:")
+            print_rows(columns, rows)
+            print_text()
+    found = ", ".join(counted(count, "ACL" if name == "acls" else name.removesuffix("s")) for name, count in findings.counts.items())
+    times = {"metadata_of": time_text(findings.metadata_ms), "complete_until": time_text(findings.complete_ms)}
+    print_pairs({"former_cluster": findings.former_cluster_id, **times, "found": found})
+    for line in (*(f"lost: {loss}" for loss in findings.losses), *(f"note: {notice}" for notice in findings.notices)):
+        print_text(line)
+
+
+def show_next_steps(result: Restore, *, is_for_machines: bool, read_only: bool) -> None:
+    print_text()
+    if result.cluster_id is None:
+        print_text("nothing was changed" + ("; a restore would need --accept-loss" if result.findings.losses else ""))
+        return
+    print_text(f"restored as the cluster {result.cluster_id}, which {'only reads' if read_only else 'has taken over'} the archive")
+    if is_for_machines:
+        print_text("Move the directory of each node to its machine. It may have another path there. Then start all nodes:")
+    for line in result.start_commands:
+        print_text(line if is_for_machines else f"start with: {line}")

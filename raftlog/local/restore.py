@@ -1,0 +1,206 @@
+"""Makes a new cluster from an archive, as `raftlog restore` does.
+
+    result = restore_cluster(RestoreOptions(archive="s3://bucket/shop", directory=Path("new")))
+
+All that can be checked is checked first. Then the archive is taken over, so that the former cluster changes nothing any more, and is read again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import tempfile
+import uuid
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from raftlog.broker.tiering.claim import WAIT_PERIODS
+from raftlog.client.errors import ClientError, file_error
+from raftlog.client.progress import OnProgress, Progress
+from raftlog.config.loading import load
+from raftlog.config.node import Settings, key_of
+from raftlog.core.metadata import records as r
+from raftlog.core.metadata.entities import EMPTY
+from raftlog.core.metadata.features import check_level
+from raftlog.core.metadata.image import MetadataImage
+from raftlog.core.tiering.owners import ALL_BROKERS, Link
+from raftlog.core.tiering.state import State, is_carried
+from raftlog.environment import ObjectStore
+from raftlog.errors import RaftlogError
+from raftlog.ids import REMOTE_METADATA_TOPIC
+from raftlog.quorum.disk.snapshots import write_bootstrap_checkpoint
+from raftlog.restore.logs import system_environment, write_logs
+from raftlog.restore.metadata import NewTopic, Numbers, first_records, notices_of, numbers_after, place
+from raftlog.restore.plan import Plan, make_plan
+from raftlog.restore.report import Findings, findings_of
+from raftlog.restore.survey import Survey, Surveyor
+from raftlog.restore.topics import Selection, own_topic
+from raftlog.storage.archived_cluster import read_owner, read_state, take_over
+from raftlog.storage.stores.opening import open_store
+from raftlog.text.display import counted, duration_text
+
+from .archive_options import ANY_NODE, URL, settings_of_store, store_settings
+from .node_files import FOLDER, cluster_settings, found_cluster_id, read_properties
+from .restore_files import READ_ONLY, RestoreOptions, check_outside, filling, prepare_nodes
+from .restored_access import Access, was_closed, without_access
+
+__all__ = ["Restore", "RestoreOptions", "restore_cluster"]
+
+LOSSES_NAMED_MAX: Final = 3
+
+
+@dataclass(frozen=True, kw_only=True)
+class Restore:
+    """The result. A dry run has no `cluster_id` and no commands."""
+
+    findings: Findings
+    cluster_id: str | None
+    start_commands: list[str]
+    is_secure: bool
+
+
+def restore_cluster(
+    options: RestoreOptions, *, confirm: Callable[[str], object] = lambda _: None, on_progress: OnProgress = lambda _: None
+) -> Restore:
+    """Write the directories of a new cluster. It can be repeated after any failure. Raises ClientError.
+
+    `confirm` gets a question if the former cluster seems to be running, and raises an error to end the restore. `on_progress` gets events, too.
+    """
+    restorer = None
+    try:
+        pairs = store_settings(options.archive, options.settings, tell=lambda text: on_progress(Progress(text)))
+        check_outside(options.directory, pairs[URL])
+        with contextlib.ExitStack() as stack:
+            folder = Path(stack.enter_context(tempfile.TemporaryDirectory())) if options.dry_run else stack.enter_context(filling(options.directory))
+            runner, store = stack.enter_context(asyncio.Runner()), open_store(settings_of_store(pairs))
+            stack.callback(lambda: runner.run(store.close()))
+            restorer = _Restorer(options, runner, store, folder, on_progress)
+            return restorer.run(pairs, confirm)
+    except (RaftlogError, ClientError, OSError) as error:
+        known = file_error(error.filename or options.directory, error) if isinstance(error, OSError) else error
+        if restorer is not None and restorer.is_taken:
+            raise ClientError(f"{known}. The archive may be taken over already, so repeat the restore") from None
+        raise known if isinstance(known, ClientError) else ClientError(str(known)) from None
+
+
+class _Restorer:
+    def __init__(self, options: RestoreOptions, runner: asyncio.Runner, store: ObjectStore, folder: Path, on_progress: OnProgress) -> None:
+        self.is_taken = False
+        self._options = options
+        self._run = runner.run
+        self._store = store
+        self._folder = folder
+        self._on_progress = on_progress
+        self._environment = system_environment()
+        self._node_count = len(options.node_ids)
+
+    def run(self, of_store: Mapping[str, str], confirm: Callable[[str], object]) -> Restore:
+        options, store = self._options, self._store
+        owner = self._run(read_owner(store))
+        if owner is None:
+            raise ClientError(f"{of_store[URL]} is no archive of raftlog. Check the address, and that its drive is mounted")
+        state = self._run(read_state(store, notice=lambda _: None))
+        access = self._access(state)
+        pairs = _former_settings(state) | ({} if access is None else access.settings(state)) | dict(options.settings) | dict(of_store)
+        pairs |= {READ_ONLY: "true"} if options.read_only else {}
+        nodes, commands = list[Settings](), list[str]()
+        if not options.dry_run:
+            configs, commands = prepare_nodes(options, options.directory, pairs, is_secure=access is not None)
+            nodes = [load(overrides=read_properties(config)) for config in configs]
+        of_records = {name: value for name, value in pairs.items() if is_carried(name) or key_of(name) is None}
+        settings = nodes[0] if nodes else load(ANY_NODE, overrides=cluster_settings(self._node_count) | of_records)
+        selection, keeps_all = Selection(topics=options.topics, deleted=options.deleted), not options.dry_run
+        surveyor = Surveyor(store, self._folder, selection, settings, node_count=self._node_count, keeps_all=keeps_all, on_progress=self._on_progress)
+        remote_metadata = own_topic(REMOTE_METADATA_TOPIC, uuid.uuid4(), settings, node_count=self._node_count)
+        survey, plan = self._look(surveyor, remote_metadata, owner.generation + 1)
+        cluster_id, link = found_cluster_id(Path(nodes[0].metadata_directory)) if nodes else None, None
+        if cluster_id is not None and not options.read_only:
+            link = self._take_over(cluster_id, owner, confirm)
+            survey, plan = self._look(surveyor, remote_metadata, link.generation)
+        image = survey.state.image if access is None else access.image(survey.state)
+        if cluster_id is not None:
+            self._write(nodes, survey, plan, image, remote_metadata, cluster_id=cluster_id, link=link, generation=owner.generation + 1)
+        notices = [*self._access_notices(state, access), *notices_of(image, list(survey.chosen.topics.values()), self._node_count)]
+        findings = findings_of(survey, plan, survey.state.image, notices)
+        return Restore(findings=findings, cluster_id=cluster_id, start_commands=commands, is_secure=access is not None)
+
+    def _access(self, state: State) -> Access | None:
+        options = self._options
+        if options.insecure or not (options.secure or options.security is not None or was_closed(state)):
+            return None
+        return Access.create((self._folder if options.dry_run else options.directory) / FOLDER, former=options.security)
+
+    def _access_notices(self, state: State, access: Access | None) -> list[str]:
+        options = self._options
+        if access is not None:
+            return [access.notice(options.directory / ("" if options.voters is None else "node-*") / FOLDER)]
+        return ["the former cluster was closed, but with --insecure this one asks for no login and applies no ACL"] if was_closed(state) else []
+
+    def _look(self, surveyor: Surveyor, remote_metadata: NewTopic, generation: int) -> tuple[Survey, Plan]:
+        """Read the archive, and raise an error if it can't be restored as the options ask."""
+        survey = self._run(surveyor.survey())
+        if survey.losses:  # A listing may lack an object that a running cluster has written during it.
+            survey = self._run(surveyor.survey())
+        if (losses := survey.losses) and not self._options.accept_loss and not self._options.dry_run:
+            more = f"; and {counted(len(losses) - LOSSES_NAMED_MAX, 'other problem')}" if len(losses) > LOSSES_NAMED_MAX else ""
+            advice = "Put the objects back, or restore the rest with --accept-loss. --dry-run shows where each partition would begin and end"
+            raise ClientError(f"the archive has lost records: {'; '.join(losses[:LOSSES_NAMED_MAX])}{more}. {advice}")
+        for name, level in survey.state.image.features.items():
+            check_level(r.FeatureLevelRecord(name=name, feature_level=level))
+        _numbers(survey, generation)
+        return survey, make_plan(survey, remote_metadata, now_ms=self._environment.clock.wall_ms())
+
+    def _take_over(self, cluster_id: str, first_seen: Link, confirm: Callable[[str], object]) -> Link:
+        environment, owner = self._environment, self._run(read_owner(self._store)) or first_seen
+        age_ms = environment.clock.wall_ms() - owner.written_ms
+        if owner.period_ms and (owner != first_seen or age_ms <= owner.period_ms * WAIT_PERIODS):
+            self._on_progress(
+                Progress(
+                    f"the cluster {owner.cluster_id} has used this archive {duration_text(max(age_ms, 0) / 1000)} ago, and may still be running. "
+                    "After a restore it can't archive any more. To rehearse, use --read-only"
+                )
+            )
+            confirm("Take the archive away from that cluster?")
+        self.is_taken = True
+        return self._run(take_over(self._store, cluster_id=cluster_id, now_ms=environment.clock.wall_ms(), random=environment.random))
+
+    def _write(
+        self,
+        nodes: list[Settings],
+        survey: Survey,
+        plan: Plan,
+        image: MetadataImage,
+        remote_metadata: NewTopic,
+        *,
+        cluster_id: str,
+        link: Link | None,
+        generation: int,
+    ) -> None:
+        """The first active controller copies `bootstrap.checkpoint` to the metadata log, in one transaction."""
+        environment, numbers = self._environment, _numbers(survey, generation if link is None else link.generation)
+        topics = {**survey.chosen.topics, REMOTE_METADATA_TOPIC: remote_metadata}
+        placed = place(topics.values(), self._options.node_ids)
+        self._run(
+            write_logs(
+                environment, nodes, plan.logs, topics, placed, cluster_id=cluster_id, leader_epoch=numbers.leader_epoch, on_progress=self._on_progress
+            )
+        )
+        records = [*first_records(image, topics.values(), placed, numbers, node_count=len(nodes)), *([] if link is None else [link.first_record])]
+        encoded = [r.encode(record, metadata_version=image.metadata_version) for record in records]
+        for node in nodes:
+            write_bootstrap_checkpoint(environment.files, node.metadata_directory, encoded, now_ms=environment.clock.wall_ms())
+
+
+def _numbers(survey: Survey, generation: int) -> Numbers:
+    epoch_max = max([survey.chosen.epoch_max, *(partition.epoch_max for partition in survey.all())])
+    generations = max(1, generation - survey.state.head.stamp.generation)
+    return numbers_after(epoch_max, survey.state.image.next_producer_id, generations=generations)
+
+
+def _former_settings(state: State) -> dict[str, str]:
+    """Return the settings that the lost cluster had in its files. With the defaults, the new one might delete records."""
+    dynamic = state.image.configs.get(ALL_BROKERS, EMPTY)
+    settings = without_access(state.head.settings)
+    return {name: value for name, value in settings.items() if is_carried(name) and name not in dynamic}

@@ -1,0 +1,158 @@
+"""Decides what one restored partition has: its segments, its copy, or the segments and then the rest of the copy."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from typing import Final, Literal, NamedTuple
+
+from raftlog.core.controller.recovery import EPOCHS_SKIPPED
+from raftlog.core.log.epochs import EpochCache
+from raftlog.core.log.producers import ProducerStates
+from raftlog.core.tiering.copies import Head, Listing, Stamp
+from raftlog.core.tiering.progress import Position
+from raftlog.core.tiering.segments import RemoteName
+from raftlog.environment import ObjectStore
+from raftlog.errors import ObjectDamaged, ObjectMissing
+from raftlog.ids import NO_LEADER_EPOCH, LeaderEpoch, Offset
+from raftlog.restore.downloads import Download, Downloads
+from raftlog.restore.segments import Lineage, Segments
+from raftlog.restore.transactions import ArchivedEnd
+from raftlog.storage.archived_copies import list_copy, read_head
+
+ATTEMPTS_MAX: Final = 3  # A running cluster may replace a copy while it is read.
+
+
+class Kind(NamedTuple):
+    """How a topic was archived, by its configs. `is_kept` is False if its copies are only checked."""
+
+    is_tiered: bool
+    is_compacted: bool
+    is_excluded: bool
+    is_kept: bool
+
+
+@dataclass(slots=True)
+class RestoredPartition:
+    """The log of a partition from `start_offset` to `end_offset`, before the restore appends to it."""
+
+    name: RemoteName
+    segments: Segments
+    position: Position | None
+    is_excluded: bool = False
+    lineage: Lineage | None = None
+    copy: Download | None = None
+    start_offset: Offset = 0
+    end_offset: Offset = 0
+    epoch_max: LeaderEpoch = NO_LEADER_EPOCH  # The highest one that the archive shows, also in records that are left out.
+    losses: list[str] = field(default_factory=list)  # Why it lacks records that were archived.
+    notices: list[str] = field(default_factory=list)
+
+    @property
+    def batches(self) -> Iterable[bytes]:
+        return () if self.copy is None else self.copy
+
+    @property
+    def source(self) -> Literal["excluded", "tiered", "copy", "tiered and copy", "empty"]:
+        if self.is_excluded:
+            return "excluded"
+        if self.lineage is None:
+            return "empty" if self.copy is None else "copy"
+        return "tiered" if self.copy is None else "tiered and copy"
+
+    @property
+    def lost_count(self) -> int | None:
+        """The offsets after its end that are known to have been committed. None if no broker has reported on it."""
+        return None if self.position is None or self.is_excluded else max(0, self.position.high_watermark - self.end_offset)
+
+    @property
+    def complete_ms(self) -> int:
+        """It has all that was committed at this time. 0: unknown."""
+        position = self.position
+        reported_ms = position.complete_ms if position is not None and position.archived_end <= self.end_offset else 0
+        return max(reported_ms, 0 if self.copy is None else self.copy.head.complete_ms)
+
+    def archived_end(self) -> ArchivedEnd:
+        if self.copy is not None:
+            return ArchivedEnd(self.copy.producers, self.complete_ms, self.copy.head.cut_ms)
+        if self.lineage is not None:
+            return ArchivedEnd(self.lineage.producers(), self.complete_ms, self.lineage.last.started_ms)
+        return ArchivedEnd(ProducerStates(), self.complete_ms, 0)
+
+    def empty_at(self, offset: Offset) -> None:
+        self.lineage = self.copy = None
+        self.start_offset = self.end_offset = offset
+
+
+async def choose(
+    store: ObjectStore, downloads: Downloads, segments: Segments, listing: Listing, position: Position | None, kind: Kind
+) -> RestoredPartition:
+    """Return a partition whose copy is downloaded. A damaged copy gives way to an older one, and is named in `losses`. Raises StoreError."""
+    name, problems, missing_count = segments.name, list[str](), 0
+    before: Stamp | None = None
+    while True:
+        found, head = RestoredPartition(name, segments, position, kind.is_excluded), None
+        try:
+            head = await read_head(store, name, listing, notice=problems.append, before=before)
+            if _take(found, head, kind) and head is not None:
+                found.copy = await downloads.get(name, head, after=found.lineage, is_kept=kind.is_kept)
+        except (ObjectMissing, ObjectDamaged) as error:
+            if isinstance(error, ObjectMissing) and (missing_count := missing_count + 1) < ATTEMPTS_MAX:
+                listing = await list_copy(store, name)
+            else:
+                problems.append(str(error))
+                before, listing = (before, {}) if head is None else (head.stamp, listing)
+            continue
+        is_needed = not kind.is_excluded and not (kind.is_tiered and position is not None and position.archived_end <= found.end_offset)
+        (found.losses if is_needed else found.notices).extend(dict.fromkeys(problems))
+        _apply_position(found, NO_LEADER_EPOCH if head is None else head.stamp.leader_epoch)
+        found.epoch_max = max(segments.epoch_max, *(stamp.leader_epoch for stamp, _ in listing), position.leader_epoch if position else -1)
+        return found
+
+
+def _take(found: RestoredPartition, head: Head | None, kind: Kind) -> bool:
+    """Set the offsets and the segments. Return True if the copy is needed."""
+    segments = found.segments
+    if kind.is_excluded:
+        found.empty_at(0 if head is None else head.end_offset)
+        return False
+    lineage = None
+    if kind.is_tiered or (head is None and not kind.is_compacted):  # Without a copy, tiering was switched a moment before the loss.
+        lineage = segments.lineage
+        found.losses += segments.losses
+        found.notices += segments.notices
+    if lineage is not None:
+        found.lineage, found.start_offset, found.end_offset = lineage, lineage.start_offset, lineage.last.end_offset
+    if head is None:
+        return False
+    if lineage is not None:
+        epochs, last = EpochCache(), (lineage.epochs.latest_epoch, found.end_offset)
+        for entry in head.epochs:
+            epochs.assign(*entry)
+        if (epochs.latest_epoch, head.end_offset) <= last:
+            return False
+        if head.start_offset <= found.end_offset <= head.end_offset and epochs.epoch_at(found.end_offset - 1) in (NO_LEADER_EPOCH, last[0]):
+            found.end_offset = head.end_offset
+            return True
+        if max(found.start_offset, 0 if found.position is None else found.position.start_offset) < head.start_offset:
+            found.losses.append(f"its segments do not lead up to its copy, so the log would begin at {head.start_offset}")
+    found.lineage, found.start_offset, found.end_offset = None, head.start_offset, head.end_offset
+    return True
+
+
+def _apply_position(found: RestoredPartition, copy_epoch: LeaderEpoch) -> None:
+    """Hide the records that were deleted, and notice those that have left the archive."""
+    epoch = max(copy_epoch, NO_LEADER_EPOCH if found.lineage is None else found.lineage.epochs.latest_epoch)
+    if found.position is not None and found.position.leader_epoch // EPOCHS_SKIPPED < epoch // EPOCHS_SKIPPED:
+        found.position = None  # It is from before an earlier restore, which has given the same offsets to other records.
+    position = found.position
+    if position is None:
+        return
+    if found.is_excluded:
+        found.empty_at(max(found.end_offset, position.high_watermark))
+        return
+    if position.leader_epoch >= epoch and position.archived_end > max(found.end_offset, position.start_offset):
+        found.losses.append(f"it was archived up to offset {position.archived_end - 1}, but its objects end before offset {found.end_offset}")
+    found.start_offset = max(found.start_offset, position.start_offset)
+    if found.start_offset > found.end_offset:
+        found.empty_at(found.start_offset)

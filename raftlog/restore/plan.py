@@ -1,0 +1,110 @@
+"""Turns a survey into the logs of the new cluster: it repairs groups, transactions and schema ids, and describes the remote segments."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from itertools import islice
+from typing import Final, NamedTuple
+
+from raftlog.core.tiering import records
+from raftlog.core.tiering.segments import RemoteName, SegmentState
+from raftlog.errors import CorruptMessage, InvalidRecord, ObjectDamaged
+from raftlog.ids import GROUP_METADATA_TOPIC, INTERNAL_TOPICS, NO_NODE, SHARE_STATE_TOPIC, TRANSACTION_STATE_TOPIC, Offset, TopicPartition
+from raftlog.protocol.batches import Record, encode_batch
+from raftlog.restore.groups import RestoredGroups, restore_groups
+from raftlog.restore.metadata import NewTopic
+from raftlog.restore.partitions import RestoredPartition
+from raftlog.restore.schemas import RestoredSchemas, restore_schemas
+from raftlog.restore.survey import Survey
+from raftlog.restore.transactions import CoordinatorCopy, LastTransactions, TornTransactions, abort_markers
+
+RECORDS_PER_BATCH: Final = 500
+
+
+class NewLog(NamedTuple):
+    """One log: what the archive has of it, if that is used, and then batches that get the next offsets. They are iterated once."""
+
+    name: RemoteName
+    archived: RestoredPartition | None
+    appended: Iterable[bytes]
+
+
+@dataclass(frozen=True, slots=True)
+class Plan:
+    logs: list[NewLog]
+    groups: RestoredGroups
+    schemas: list[RestoredSchemas]
+    torn: list[TornTransactions]
+
+
+def make_plan(survey: Survey, remote_metadata: NewTopic, *, now_ms: int) -> Plan:
+    """Raises ObjectDamaged if the records of an internal topic make no sense."""
+    try:
+        return _make_plan(survey, remote_metadata, now_ms=now_ms)
+    except (CorruptMessage, InvalidRecord) as error:
+        raise ObjectDamaged(f"the archived records of groups, transactions or schemas can't be read: {error}") from None
+
+
+def _make_plan(survey: Survey, remote_metadata: NewTopic, *, now_ms: int) -> Plan:
+    offsets, states = survey.partitions.get(GROUP_METADATA_TOPIC, []), survey.partitions.get(SHARE_STATE_TOPIC, [])
+    own = [each for each in survey.all() if each.name.topic not in INTERNAL_TOPICS]
+    ends = {_short(each.name): each.archived_end() for each in (*own, *offsets) if not each.is_excluded}
+    last = LastTransactions((CoordinatorCopy(each.batches, each.complete_ms) for each in survey.partitions.get(TRANSACTION_STATE_TOPIC, ())), ends)
+
+    def groups_now() -> RestoredGroups:
+        read = {each.name: each.end_offset for each in own if each.name.topic not in survey.chosen.undeleted}
+        copies = [each.batches for each in offsets], [each.batches for each in states if offsets]
+        return restore_groups(*copies, read, last.rewinds(), now_ms=now_ms)
+
+    groups = groups_now()
+    if _continue_after_groups(own, groups):
+        groups = groups_now()
+    logs, schemas = [], []
+    for each in own:
+        appended = [] if each.is_excluded or each.source == "empty" else abort_markers(ends[_short(each.name)].producers, now_ms=now_ms)
+        if each.name.topic in survey.schemas and each.name.partition == 0 and each.lineage is None:
+            schemas.append(restore_schemas(each.batches, now_ms=now_ms))
+            appended.append(schemas[-1].gap)
+        logs.append(NewLog(each.name, each, appended))
+    fresh = {GROUP_METADATA_TOPIC: dict(enumerate(groups.offsets)), SHARE_STATE_TOPIC: dict(enumerate(groups.share_states))}
+    internal = (each.name for each in survey.all() if each.name.topic in INTERNAL_TOPICS)
+    logs += (NewLog(name, None, fresh.get(name.topic, {}).get(name.partition, ())) for name in internal)
+    count = len(remote_metadata.factors)
+    for index in range(count):
+        described = [each for each in own if records.metadata_partition(each.name, count) == index]
+        logs.append(NewLog(RemoteName(remote_metadata.name, remote_metadata.topic_id, index), None, _remote_batches(described, now_ms=now_ms)))
+    return Plan(logs, groups, schemas, last.torn(groups.rewinds))
+
+
+def _short(name: RemoteName) -> TopicPartition:
+    return TopicPartition(name.topic, name.partition)
+
+
+def _continue_after_groups(partitions: Sequence[RestoredPartition], groups: RestoredGroups) -> bool:
+    """Let the empty logs of excluded topics begin where their groups are. Return True if one has moved."""
+    excluded = {_short(each.name): each for each in partitions if each.is_excluded}
+    moved: dict[TopicPartition, Offset] = {}
+    for each in groups.moved_back:
+        if (name := TopicPartition(each.topic, each.partition)) in excluded:
+            moved[name] = max(moved.get(name, 0), excluded[name].end_offset, each.former_offset)
+    for name, offset in moved.items():
+        excluded[name].empty_at(offset)
+    return bool(moved)
+
+
+def _remote_batches(partitions: Iterable[RestoredPartition], *, now_ms: int) -> Iterator[bytes]:
+    found = (record for partition in partitions for record in _remote_records(partition, now_ms=now_ms))
+    while some := list(islice(found, RECORDS_PER_BATCH)):
+        yield encode_batch([Record(0, now_ms, None, records.encode(record)) for record in some])
+
+
+def _remote_records(partition: RestoredPartition, *, now_ms: int) -> Iterator[records.RemoteRecord]:
+    """Describe the unused segments, too, so that the cluster deletes them in time. But after a loss they may be all that is left."""
+    name, is_whole = partition.name, not partition.losses
+    for segment, _, has_aborted in sorted(partition.segments.whole, key=lambda each: each.segment.start_offset):
+        if is_whole or segment.end_offset > partition.start_offset:
+            yield records.added(name, segment, broker_id=NO_NODE, has_aborted=has_aborted)
+            yield records.updated(name, segment, SegmentState.COPY_FINISHED, broker_id=NO_NODE, now_ms=now_ms)
+    for segment in partition.segments.unfinished if is_whole else ():
+        yield records.added(name, segment, broker_id=NO_NODE, has_aborted=False)

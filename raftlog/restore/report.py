@@ -1,0 +1,103 @@
+"""PURE. What a restore tells its user."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from raftlog.core.metadata.image import MetadataImage
+from raftlog.ids import INTERNAL_TOPICS, Offset, TopicName, format_uuid
+from raftlog.restore.groups import MovedBack
+from raftlog.restore.plan import Plan
+from raftlog.restore.survey import Survey
+from raftlog.restore.transactions import TornTransactions
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PartitionReport:
+    """`lost` counts the offsets from `end` on that a broker is known to have had. All that was committed at `complete_ms` is there.
+
+    Both are None if the archive does not tell.
+    """
+
+    topic: TopicName
+    partition: int
+    source: str
+    start: Offset
+    end: Offset
+    lost: int | None
+    complete_ms: int | None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RestorableTopic:
+    """A topic that was deleted, or left out by an earlier restore, and that this restore does not bring back."""
+
+    topic: TopicName
+    topic_id: str
+    deleted_ms: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Findings:
+    """What the archive has. `losses` are about records that were archived, and whose objects are missing or damaged."""
+
+    former_cluster_id: str
+    metadata_ms: int  # When its metadata was written.
+    complete_ms: int | None  # All partitions have what was committed at this time.
+    counts: dict[str, int]
+    partitions: list[PartitionReport]
+    deleted_topics: list[RestorableTopic]
+    moved_back: list[MovedBack]
+    torn_transactions: list[TornTransactions]
+    losses: list[str]
+    notices: list[str]
+
+
+def findings_of(survey: Survey, plan: Plan, image: MetadataImage, notices: Sequence[str]) -> Findings:
+    """`image` has the users, ACLs and quotas of the new cluster."""
+    own = [each for each in survey.all() if each.name.topic not in INTERNAL_TOPICS]
+    head, restored_ids = survey.state.head, {topic.topic_id for topic in survey.chosen.topics.values()}
+    times_ms = [each.complete_ms for each in own if not each.is_excluded and each.name.topic not in survey.chosen.undeleted]
+    notices = [*notices, *survey.notices, *(f"{each.name}: {notice}" for each in survey.all() for notice in each.notices)]
+    if excluded := sorted({each.name.topic for each in own if each.is_excluded}):
+        notices.append(f"these topics were excluded from the archive, and are empty: {', '.join(excluded)}")
+    if head.left_out:
+        notices.append(f"the archive has no secret configs of brokers. Set them again: {', '.join(head.left_out)}")
+    return Findings(
+        former_cluster_id=head.cluster_id,
+        metadata_ms=head.written_ms,
+        complete_ms=min(times_ms, default=0) or None,
+        counts={
+            "topics": len({each.name.topic for each in own}),
+            "partitions": len(own),
+            "segments": sum(len(each.segments.whole) for each in own),
+            "groups": plan.groups.group_count,
+            "acls": len(image.acls),
+            "users": len({user for user, _ in image.scram}),
+            "quotas": len(image.quotas),
+            "subjects": sum(each.subject_count for each in plan.schemas),
+            "schemas": sum(each.schema_count for each in plan.schemas),
+        },
+        partitions=[
+            PartitionReport(
+                topic=each.name.topic,
+                partition=each.name.partition,
+                source=each.source,
+                start=each.start_offset,
+                end=each.end_offset,
+                lost=each.lost_count,
+                complete_ms=each.complete_ms or None,
+            )
+            for each in own
+        ],
+        deleted_topics=[
+            RestorableTopic(topic=note.topic.name, topic_id=format_uuid(note.topic.topic_id), deleted_ms=note.head.written_ms)
+            for note in survey.deleted
+            if note.topic.topic_id not in restored_ids
+        ],
+        moved_back=plan.groups.moved_back,
+        torn_transactions=plan.torn,
+        losses=survey.losses,
+        notices=notices,
+    )

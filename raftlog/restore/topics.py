@@ -1,0 +1,129 @@
+"""PURE. Chooses the topics of a restore: those of the state, deleted ones on request, and those that were created after the state."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from fnmatch import fnmatchcase
+from typing import Final
+
+from raftlog.broker.cluster.own_topics import OWN_TOPICS
+from raftlog.client.errors import InvalidArgument
+from raftlog.config.node import Settings
+from raftlog.core.controller.topics import check_topic_name
+from raftlog.core.metadata.entities import Topic
+from raftlog.core.metadata.features import MIN_ISR_CONFIG
+from raftlog.core.metadata.image import MetadataImage
+from raftlog.core.tiering.segments import RemoteName
+from raftlog.core.tiering.state import DeletedTopic
+from raftlog.errors import ApiError
+from raftlog.ids import INTERNAL_TOPICS, REMOTE_METADATA_TOPIC, TopicId, TopicName, format_uuid
+from raftlog.restore.metadata import NewTopic
+from raftlog.text.display import counted
+from raftlog.text.names import quoted_with_hint
+
+TIERED: Final = "remote.storage.enable"
+PARTITIONS_MAX: Final = 100_000  # A folder with a higher number is not that of a partition.
+
+
+@dataclass(frozen=True, kw_only=True)
+class Selection:
+    """`topics` are names or patterns; without any, all topics are restored. `deleted` are names or ids of deleted topics."""
+
+    topics: Sequence[str] = ()
+    deleted: Sequence[str] = ()
+
+    def has(self, name: TopicName) -> bool:
+        return not self.topics or any(fnmatchcase(name, pattern) for pattern in self.topics)
+
+
+@dataclass(slots=True)
+class Chosen:
+    """The topics of the new cluster, without `__remote_log_metadata`."""
+
+    topics: dict[TopicName, NewTopic] = field(default_factory=dict)
+    undeleted: set[TopicName] = field(default_factory=set)
+    epoch_max: int = 0
+    notices: list[str] = field(default_factory=list)
+
+    def add(self, topic: Topic, configs: Mapping[str, str]) -> None:
+        partitions = [topic.partitions[index] for index in sorted(topic.partitions)]
+        self.topics[topic.name] = NewTopic(topic.name, topic.topic_id, tuple(len(each.target_replicas) for each in partitions), configs)
+        self.epoch_max = max(self.epoch_max, *(each.leader_epoch for each in partitions))
+
+
+def own_topic(name: TopicName, topic_id: TopicId, settings: Settings, *, node_count: int) -> NewTopic:
+    """Return an internal topic as a broker creates it."""
+    wanted = OWN_TOPICS[name](settings)
+    factor, configs = min(wanted.replication_factor, node_count), dict(wanted.configs)
+    if wanted.min_isr is not None:
+        configs |= {MIN_ISR_CONFIG: str(min(wanted.min_isr, factor)), "unclean.leader.election.enable": "false"}
+    return NewTopic(name, topic_id, (factor,) * wanted.partition_count, configs)
+
+
+def choose_topics(
+    image: MetadataImage,
+    deleted: Sequence[DeletedTopic],
+    unnoted: Iterable[RemoteName],
+    selection: Selection,
+    settings: Settings,
+    *,
+    schemas: Collection[TopicName],
+    node_count: int,
+) -> Chosen:
+    """`unnoted` are the partitions that have objects, and no note of a deletion. Raises InvalidArgument for a topic that the archive lacks."""
+    chosen = Chosen()
+    for name, topic in sorted(image.topics.items()):
+        if topic.partitions:
+            chosen.add(topic, image.topic_configs(name))
+    _add_unknown(chosen, unnoted, settings, schemas=schemas, node_count=node_count)
+    chosen.topics.pop(REMOTE_METADATA_TOPIC, None)
+    for text in selection.deleted:
+        note = next((each for each in deleted if text in (each.topic.name, format_uuid(each.topic.topic_id))), None)
+        if note is None:
+            raise InvalidArgument(f"the archive has no deleted topic {quoted_with_hint(text, [each.topic.name for each in deleted])}")
+        name = note.topic.name
+        if name in chosen.topics and chosen.topics[name].topic_id != note.topic.topic_id:
+            chosen.notices.append(f"the deleted topic {name} takes the place of the later one with that name, which stays in the archive")
+        chosen.add(note.topic, note.configs)
+        chosen.undeleted.add(name)
+    for pattern in selection.topics:
+        if not any(fnmatchcase(name, pattern) for name in chosen.topics):
+            hint = f"; add --deleted {pattern} for the deleted one" if any(each.topic.name == pattern for each in deleted) else ""
+            raise InvalidArgument(f"the archive has no topic {quoted_with_hint(pattern, list(chosen.topics))}{hint}")
+    always = {*INTERNAL_TOPICS, *schemas, *chosen.undeleted}
+    if left_out := [name for name in chosen.topics if name not in always and not selection.has(name)]:
+        chosen.notices.append(f"--topic leaves out {counted(len(left_out), 'topic')}. Their records stay in the archive")
+    for name in left_out:
+        del chosen.topics[name]
+    return chosen
+
+
+def _add_unknown(chosen: Chosen, names: Iterable[RemoteName], settings: Settings, *, schemas: Collection[TopicName], node_count: int) -> None:
+    """Add the topics and partitions that were created just before the loss."""
+    counts: dict[tuple[TopicName, TopicId], int] = {}
+    for name in names:
+        if name.partition < PARTITIONS_MAX and name.topic != REMOTE_METADATA_TOPIC and _is_valid(name.topic):
+            counts[name[:2]] = max(counts.get(name[:2], 0), name.partition + 1)
+    for (topic, topic_id), count in sorted(counts.items()):
+        known = chosen.topics.get(topic)
+        if known is not None and known.topic_id != topic_id:
+            chosen.notices.append(f"the archive has records of another topic {topic}, with the id {format_uuid(topic_id)}. They are left out")
+            continue
+        if known is None and topic in OWN_TOPICS:
+            known = own_topic(topic, topic_id, settings, node_count=node_count)
+        elif known is None:
+            configs = {"cleanup.policy": "compact"} if topic in schemas else {"retention.ms": "-1"}
+            known = NewTopic(topic, topic_id, (min(settings.default_replication_factor, node_count),) * count, configs)
+            chosen.notices.append(f"{topic} is newer than the archived metadata: check its partitions and configs. It keeps its records for ever")
+        elif count > len(known.factors):
+            chosen.notices.append(f"{topic} got partitions after the archived metadata. It has {count} now, and may have had more")
+        chosen.topics[topic] = known._replace(factors=known.factors + known.factors[:1] * (count - len(known.factors)))
+
+
+def _is_valid(name: TopicName) -> bool:
+    try:
+        check_topic_name(name)
+    except ApiError:
+        return False
+    return True

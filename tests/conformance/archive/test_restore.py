@@ -1,0 +1,362 @@
+"""A cluster is restored from its archive, and real clients go on."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import json
+import shutil
+import subprocess
+import sys
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+from unittest import mock
+
+import pytest
+from confluent_kafka import Consumer, Producer, TopicPartition
+
+from raftlog import Admin
+from raftlog.client.errors import ClientError
+from raftlog.core.metadata import records as r
+from raftlog.errors import StoreError
+from raftlog.local.node_files import read_properties
+from raftlog.local.ports import free_ports
+from raftlog.local.processes import raftlog_command, start_process, stop_processes
+from raftlog.local.restore import RestoreOptions, restore_cluster
+from raftlog.quorum.disk.snapshots import read_bootstrap_checkpoint
+from raftlog.storage.files import OsFiles
+from raftlog.testing import Cluster
+from tests.in_process import run_here
+from tests.restored import in_kit
+from tests.waiting import PATIENT, WAIT_S, eventually
+
+COUNT = 300
+QUICK = {"archive.interval.ms": 500, "log.retention.check.interval.ms": 200}
+TIERED = {"remote.storage.enable": "true", "segment.bytes": 20_000, "local.retention.bytes": 1, "min.insync.replicas": 2}
+VALUES = [b"%04d" % number * 50 for number in range(COUNT)]
+SETS = [f"--set={name}={value}" for name, value in PATIENT.items()]
+
+pytestmark = pytest.mark.long
+
+
+@functools.cache
+def base_port() -> int:
+    return free_ports(9)[0]
+
+
+def restore(archive: Path, *arguments: object, status: int = 0) -> Any:
+    """Return the report, or the error."""
+    out, err = run_here("--json", "restore", str(archive), "--base-port", str(base_port()), *map(str, arguments), status=status)
+    return json.loads(out) if out else err
+
+
+def ends_of(report: Any) -> dict[str, tuple[int, int]]:
+    return {f"{each['topic']}-{each['partition']}": (each["start"], each["end"]) for each in report["partitions"]}
+
+
+def wait_for_archive(archive: Path, ends: dict[str, tuple[int, int]], *, is_complete: bool = True, **counts: int) -> None:
+    now_ms = time.time() * 1000
+
+    def is_there() -> bool:
+        findings = restore_cluster(RestoreOptions(archive=str(archive), directory=archive.with_name("unused"), dry_run=True)).findings
+        found = {f"{each.topic}-{each.partition}": (each.start, each.end) for each in findings.partitions}
+        return (
+            found == ends and counts.items() <= findings.counts.items() and not findings.losses and (findings.complete_ms or 0) > now_ms * is_complete
+        )
+
+    eventually(is_there, "the archive", ignoring=ClientError)
+
+
+def send(servers: str, topic: str, values: list[bytes], **config: Any) -> Producer:
+    producer = Producer({"bootstrap.servers": servers, "batch.size": 4000, "enable.idempotence": True, "log_level": 0, **config})
+    if "transactional.id" in config:
+        producer.init_transactions(WAIT_S)
+        producer.begin_transaction()
+    for value in values:
+        producer.produce(topic, value, key=value[:4], partition=0)
+    assert producer.flush(WAIT_S) == 0
+    return producer
+
+
+def read(servers: str, topic: str, count: int) -> list[Any]:
+    with contextlib.closing(Consumer({"bootstrap.servers": servers, "group.id": "reader", "enable.auto.commit": False, "log_level": 0})) as consumer:
+        consumer.assign([TopicPartition(topic, 0, -2)])
+        return list(consumer.consume(count, WAIT_S))
+
+
+def values_of(servers: str, topic: str, count: int) -> list[bytes]:
+    return [message.value() for message in read(servers, topic, count)]
+
+
+ENDS = {"orders-0": (10, COUNT + 3), "orders-1": (0, 0), "prices-0": (0, 20), "tmp-0": (7, 7)}
+
+
+@pytest.fixture(scope="module")
+def original(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """The archive of a cluster that is gone."""
+    archive = tmp_path_factory.mktemp("archive")
+    settings = {"archive.url": str(archive), "log.retention.ms": -1, "archive.exclude.topics": "tmp", **QUICK}
+    with Cluster(2, settings) as cluster, Admin(cluster.bootstrap_servers, timeout_s=WAIT_S) as admin:
+        servers = cluster.bootstrap_servers
+        cluster.create_topic("orders", partitions=2, config=TIERED | {"leader.replication.throttled.replicas": "0:1"})
+        for topic in ("prices", "tmp", "gone"):
+            cluster.create_topic(topic, config={"cleanup.policy": "compact"})
+            send(servers, topic, VALUES[:20])
+        send(servers, "orders", VALUES)
+        first = send(servers, "orders", [b"committed"], **{"transactional.id": "first"})
+        first.commit_transaction(WAIT_S)
+        eventually(lambda: admin.describe_offsets("orders")["orders", 0].end_offset == COUNT + 2)
+        send(servers, "orders", [b"last"])
+        admin.delete_records("orders:0", before_offset=10)
+        admin.alter_offsets("billing", offsets={("orders", 0): 100, ("tmp", 0): 7})
+        admin.alter_quotas(client_id="greedy", quotas={"producer_byte_rate": 1000})
+        admin.alter_configs("broker", 1, configs={"log.cleaner.backoff.ms": "777"})
+        wait_for_archive(archive, ENDS | {"gone-0": (0, 20)}, groups=1, quotas=1)
+        admin.delete_topic("gone")
+        wait_for_archive(archive, ENDS)
+    return archive
+
+
+@pytest.fixture
+def archive(original: Path, tmp_path: Path) -> Path:
+    return Path(shutil.copytree(original, tmp_path / "archive"))
+
+
+def content_of(archive: Path) -> dict[Path, int]:
+    return {path: path.stat().st_mtime_ns for path in archive.rglob("*")}
+
+
+def test_a_larger_cluster_has_all_and_can_be_restored_again(archive: Path, tmp_path: Path) -> None:
+    report = restore(archive, "--dir", tmp_path / "new", "--nodes", 3, "--deleted", "gone")
+    assert ends_of(report) == ENDS | {"gone-0": (0, 20)}
+    assert [each["source"] for each in report["partitions"]] == ["tiered", "empty", "copy", "excluded", "copy"]
+    assert (report["losses"], report["moved_back"], report["counts"]["groups"]) == ([], [], 1)
+    assert "configs of single brokers are dropped: log.cleaner.backoff.ms" in report["notices"]
+    assert not any(path.stat().st_size for path in (tmp_path / "new").glob("node-*/data/orders-0/*.log"))
+    with in_kit(tmp_path / "new") as cluster, Admin(cluster.bootstrap_servers, timeout_s=WAIT_S) as admin:
+        servers = cluster.bootstrap_servers
+        send(servers, "orders", [b"new"], **{"transactional.id": "first"}).commit_transaction(WAIT_S)
+        messages = read(servers, "orders", COUNT - 7)
+        assert [message.value() for message in messages] == [*VALUES[10:], b"committed", b"last", b"new"]
+        assert (messages[-1].offset(), messages[-2].leader_epoch()) == (COUNT + 3, 0) and messages[-1].leader_epoch() > 2_000_000
+        assert values_of(servers, "prices", 20) == values_of(servers, "gone", 20) == VALUES[:20]
+        assert cluster.committed("billing") == {("orders", 0): 100, ("tmp", 0): 7}
+        assert len(admin.list_quotas()) == 1
+        image = cluster.newest_image()
+        assert image.next_producer_id > 2_000_000_000 and set(image.topic_configs("orders")) == set(TIERED)
+        assert {node for topic in image.topics.values() for each in topic.partitions.values() for node in each.replicas} == {1, 2, 3}
+        assert cluster.node(1).settings.log_retention_ms == -1
+        admin.delete_records("orders:0", before_offset=200)
+        eventually(lambda: not list(archive.glob(f"orders-*/0/{0:020d}-*")), "the deletion of a segment of the former cluster")
+        again = ENDS | {"orders-0": (200, COUNT + 5), "gone-0": (0, 20)}
+        wait_for_archive(archive, again, groups=1)
+    bootstrap = read_bootstrap_checkpoint(OsFiles(), str(tmp_path / "new" / "kit" / "node-1"))
+    assert {type(r.decode(value)) for value in bootstrap} == {r.FeatureLevelRecord}
+    assert ends_of(restore(archive, "--dir", tmp_path / "third", "--nodes", 1)) == again
+    with in_kit(tmp_path / "third") as cluster:
+        send(cluster.bootstrap_servers, "orders", [b"newer"])
+        messages = read(cluster.bootstrap_servers, "orders", 104)
+        assert [message.value() for message in messages] == [*VALUES[200:], b"committed", b"last", b"new", b"newer"]
+        assert messages[-1].leader_epoch() > 4_000_000
+
+
+def test_a_rehearsal_writes_nothing_and_a_client_beyond_its_end_notices(archive: Path, tmp_path: Path) -> None:
+    before = content_of(archive)
+    assert restore(archive, "--dir", tmp_path / "new", "--dry-run")["cluster_id"] is None and not (tmp_path / "new").exists()
+    report = restore(archive, "--dir", tmp_path / "new", "--nodes", 1, "--read-only", "--topic", "ord*")
+    assert set(ends_of(report)) == {"orders-0", "orders-1"} and [each["topic"] for each in report["deleted_topics"]] == ["gone"]
+    assert "min.insync.replicas is lowered to 1 where it was higher" in report["notices"]
+    with in_kit(tmp_path / "new") as cluster:
+        servers = cluster.bootstrap_servers
+        send(servers, "orders", VALUES)
+        assert values_of(servers, "orders", 2 * COUNT - 8) == [*VALUES[10:], b"committed", b"last", *VALUES]
+        config = {"bootstrap.servers": servers, "group.id": "old", "auto.offset.reset": "error", "log_level": 0}
+        with contextlib.closing(Consumer(config)) as consumer:
+            consumer.assign([TopicPartition("orders", 0, COUNT + 50, leader_epoch=0)])
+            assert "truncation" in consumer.poll(WAIT_S).error().str()
+    assert content_of(archive) == before
+
+
+def test_a_gap_is_refused_before_the_takeover(archive: Path, tmp_path: Path) -> None:
+    first, second, third = sorted(archive.glob("orders-*/0/*.log"))[:3]
+    second.unlink()
+    before, new = content_of(archive), tmp_path / "new"
+    error = restore(archive, "--dir", new, status=1)
+    assert f"orders-0: no whole segment has the offsets {int(second.name[:20])} to {int(third.name[:20]) - 1}" in error and second.name in error
+    assert len(restore(archive, "--dry-run", status=1)["losses"]) == 2
+    assert content_of(archive) == before
+    assert ends_of(restore(archive, "--dir", new, "--nodes", 1, "--accept-loss"))["orders-0"] == (int(third.name[:20]), COUNT + 3)
+    with in_kit(new) as cluster:
+        assert read(cluster.bootstrap_servers, "orders", 1)[0].offset() == int(third.name[:20])
+        send(cluster.bootstrap_servers, "orders", [b"new"])
+        wait_for_archive(archive, ENDS | {"orders-0": (int(third.name[:20]), COUNT + 4)})
+    assert first.exists()
+
+
+def test_a_damaged_copy_and_a_missing_last_segment_are_losses(archive: Path) -> None:
+    for piece in archive.glob("raftlog/copies/prices-*/0/*.log"):
+        piece.write_bytes(bytes(piece.stat().st_size))
+    max(archive.glob("orders-*/0/*.rsm-manifest")).unlink()
+    losses = restore(archive, "--dry-run", status=1)["losses"]
+    assert losses[0].startswith(f"orders-0: it was archived up to offset {COUNT + 2}") and "do not match their checksum" in losses[1]
+
+
+def test_a_topic_that_is_newer_than_the_metadata_comes_back(archive: Path) -> None:
+    shutil.rmtree(archive / "raftlog" / "deleted")
+    for state in sorted(archive.glob("raftlog/state/*"))[:-1]:
+        state.unlink()
+    report = restore(archive, "--dry-run")
+    assert ends_of(report)["gone-0"] == (0, 20) and any(line.startswith("gone is newer than") for line in report["notices"])
+
+
+@pytest.mark.parametrize(
+    ("arguments", "status", "text"),
+    [
+        (["--topic", "order"], 2, "no topic 'order'"),
+        (["--topic", "gone"], 2, "add --deleted gone"),
+        (["--deleted", "orders"], 2, "no deleted topic 'orders'"),
+        (["--set", "no.such=1"], 1, "unknown setting 'no.such'"),
+        (["--set", "log.dirs=x"], 2, "the same for all nodes"),
+        (["--host", "0.0.0.0"], 2, "add --secure"),
+        (["--voters", "north"], 2, "is not ID@HOST:PORT"),
+        (["--security", "nowhere"], 1, "ca.pem"),
+    ],
+)
+def test_wrong_options_change_nothing(archive: Path, tmp_path: Path, arguments: list[str], status: int, text: str) -> None:
+    before = content_of(archive)
+    error = restore(archive, "--dir", tmp_path / "new", *arguments, status=status)
+    assert text in error and error.count("\n") == 1
+    assert content_of(archive) == before and not list((tmp_path / "new").glob("[!.]*"))
+
+
+def test_only_an_archive_is_restored_and_only_into_an_empty_directory(archive: Path, tmp_path: Path) -> None:
+    assert "does not exist" in restore(tmp_path / "unmounted", "--dir", tmp_path / "new", status=1)
+    assert "is no archive" in restore(tmp_path / "new", "--dir", tmp_path / "other", status=1)
+    assert "is inside the archive" in restore(archive, "--dir", archive / "new", status=2)
+    (tmp_path / "new" / "node-1").mkdir()
+    assert "is not empty: it has node-1" in restore(archive, "--dir", tmp_path / "new", status=1)
+
+
+def test_a_killed_restore_does_not_start_and_can_be_repeated(archive: Path, tmp_path: Path) -> None:
+    new = tmp_path / "new"
+    full = mock.patch("raftlog.local.restore.write_bootstrap_checkpoint", side_effect=OSError(28, "No space left on device"))
+    with full, mock.patch("raftlog.local.restore_files.shutil.rmtree", side_effect=OSError):  # A killed process can't clean up either.
+        assert "repeat the restore" in restore(archive, "--dir", new, status=1)
+    assert "was interrupted" in run_here("up", "--dir", str(new), "--base-port", str(base_port()), "--no-console", status=1)[1]
+    assert list(new.glob("node-3/data/prices-0")) + list(new.glob("node-1/data/prices-0")) and not list(new.glob("*/server.properties"))
+    out, _ = run_here("restore", str(archive), "--dir", str(new), "--nodes", "1", "--base-port", str(base_port()))
+    assert "start with: raftlog up --dir" in out and "3 topics" in out and [path.name for path in new.glob("node-*")] == ["node-1"]
+    with in_kit(new) as cluster:
+        send(cluster.bootstrap_servers, "prices", [b"new"])
+        assert read(cluster.bootstrap_servers, "prices", 21)[-1].leader_epoch() > 4_000_000  # The first attempt has used a gap.
+
+
+def test_a_running_cluster_is_asked_about_and_then_loses_its_archive(tmp_path: Path) -> None:
+    (archive := tmp_path / "archive").mkdir()
+    with Cluster(1, {"archive.url": str(archive), "archive.interval.ms": 300_000, **PATIENT}) as cluster:
+        eventually(lambda: list(archive.glob("raftlog/state/*[0-9]")), "a state")
+        options = RestoreOptions(archive=str(archive), directory=tmp_path / "new", base_port=base_port())
+        with pytest.raises(ClientError, match=r"^no$"):
+            restore_cluster(options, confirm=mock.Mock(side_effect=ClientError("no")))
+        cluster.call(cluster.node(1).broker.tiering.archive.claim.confirm())
+        out, err = run_here("restore", str(archive), "--dir", str(tmp_path / "new"), "--base-port", str(base_port()), "--yes")
+        assert "has taken over" in out and "may still be running" in err
+        with pytest.raises(StoreError, match="taken over by a restore"):
+            cluster.call(cluster.node(1).broker.tiering.archive.claim.confirm())
+
+
+def test_open_transactions_are_aborted_and_a_group_is_moved_back(tmp_path: Path) -> None:
+    """The segments end before the marker of `whole`, because `stuck` is open. The copy of `prices` has that marker."""
+    (archive := tmp_path / "archive").mkdir()
+    with Cluster(1, {"archive.url": str(archive), **QUICK}) as cluster, Admin(cluster.bootstrap_servers, timeout_s=WAIT_S) as admin:
+        servers = cluster.bootstrap_servers
+        cluster.create_topic("orders", config={"remote.storage.enable": "true"})
+        cluster.create_topic("prices")
+        send(servers, "orders", [b"first"])
+        whole = send(servers, "orders", [b"torn"], **{"transactional.id": "whole"})
+        stuck = send(servers, "orders", [b"open"], **{"transactional.id": "stuck", "transaction.timeout.ms": 900_000})
+        for producer, value in ((whole, b"torn"), (stuck, b"open")):
+            producer.produce("prices", value)
+            producer.flush(WAIT_S)
+        whole.commit_transaction(WAIT_S)
+        admin.alter_offsets("billing", offsets={("orders", 0): 3})
+        wait_for_archive(archive, {"orders-0": (0, 2), "prices-0": (0, 3)}, is_complete=False, groups=1)
+        eventually(lambda: [each for each in restore(archive, "--dry-run")["torn_transactions"] if each["count"]], "the coordinator's copy")
+        del whole, stuck, producer
+    report = restore(archive, "--dir", tmp_path / "new", "--nodes", 1)
+    (torn,) = (each for each in report["torn_transactions"] if each["count"])
+    assert torn["transactional_id"] == "whole" and "orders-0" in torn["missing"] + torn["unknown"]
+    assert [(each["former_offset"], each["offset"]) for each in report["moved_back"]] == [(3, 2)]
+    with in_kit(tmp_path / "new") as cluster:
+        for topic, kept in (("orders", b"first"), ("prices", b"torn")):
+            send(cluster.bootstrap_servers, topic, [b"new"])
+            assert values_of(cluster.bootstrap_servers, topic, 2) == [kept, b"new"]
+
+
+def run(*arguments: object) -> str:
+    done = subprocess.run([sys.executable, "-m", "raftlog_cli", *map(str, arguments)], capture_output=True, text=True, timeout=WAIT_S)
+    assert done.returncode == 0, (done.stdout, done.stderr)
+    return done.stdout
+
+
+@contextlib.contextmanager
+def up(directory: Path, *arguments: object) -> Iterator[None]:
+    run("up", "--detach", "--no-console", "--dir", directory, *arguments)
+    try:
+        yield
+    finally:
+        run_here("down", "--dir", str(directory))
+
+
+def log_in(folder: Path, user: str, password: str | None = None) -> Admin:
+    """Without a password, use the user's own file."""
+    path = folder / f"{user}.properties"
+    if password is not None:
+        passwords, text = read_properties(folder / "passwords.properties"), (folder / "admin.properties").read_text()
+        (path := folder / "other.properties").write_text(text.replace(passwords["admin"], password).replace('"admin"', f'"{user}"'))
+    return Admin(read_properties(path)["bootstrap.servers"], client_config=path, timeout_s=WAIT_S)
+
+
+def test_a_secure_cluster_comes_back_closed_with_its_users(tmp_path: Path) -> None:
+    archive, old, new, port = tmp_path / "archive", tmp_path / "old", tmp_path / "new", free_ports(3)[0]
+    with up(old, "--secure", "--nodes=1", f"--base-port={port}", "--archive", archive, "--set=archive.interval.ms=500"):
+        with log_in(old / "security", "admin") as admin:
+            admin.set_password("alice", password="wonderland")
+            admin.create_acls("alice", operations=["read"], topics="orders")
+            for topic in ("orders", "secrets"):
+                admin.create_topic(topic)
+                admin.produce(topic, [b"one"])
+        wait_for_archive(archive, {"orders-0": (0, 1), "secrets-0": (0, 1)}, users=4)
+    former = read_properties(old / "security" / "passwords.properties")
+    assert restore(shutil.copytree(archive, tmp_path / "copy"), "--dir", new, "--nodes", 1)["secure"]
+    with up(new), log_in(new / "security", "alice", "wonderland") as alice, log_in(new / "security", "admin") as admin:
+        assert [topic.name for topic in alice.list_topics()] == ["orders"]
+        assert len(admin.list_users()) == 4
+        with log_in(new / "security", "app") as program:
+            program.produce("orders", [b"two"])
+        with log_in(new / "security", "admin", former["admin"]) as stranger, pytest.raises(ClientError, match="admin"):
+            stranger.list_topics()
+    restore(archive, "--dir", tmp_path / "same", "--nodes", 1, "--base-port", port, "--security", old / "security")
+    with up(tmp_path / "same"), log_in(old / "security", "app") as program:
+        assert len(program.list_topics()) == 2
+    report = restore(archive, "--dry-run", "--insecure")
+    assert not report["secure"] and "asks for no login" in report["notices"][0]
+
+
+def test_nodes_for_several_machines_run_in_other_places(archive: Path, tmp_path: Path) -> None:
+    ports = free_ports(6)
+    voters = f"4@127.0.0.1:{ports[2]},7@127.0.0.1:{ports[3]}"
+    assert len(restore(archive, "--dir", tmp_path / "new", "--voters", voters, "--base-port", ports[0], "--secure", *SETS)["start"]) == 2
+    homes = [(tmp_path / "new" / f"node-{number}").rename(tmp_path / f"machine-{number}") for number in (4, 7)]
+    nodes = [start_process(raftlog_command("start", "-c", str(home / "server.properties")), home / "out.log") for home in homes]
+    try:
+        eventually(lambda: str(homes[0]) in (homes[0] / "security" / "app.conf").read_text(), "the new paths")
+        config = read_properties(homes[0] / "security" / "app.conf") | {"group.id": "billing", "log_level": 0}
+        with contextlib.closing(Consumer(config)) as consumer:
+            consumer.subscribe(["orders"])
+            assert [message.value() for message in consumer.consume(COUNT - 100, WAIT_S)] == VALUES[100:]
+    finally:
+        stop_processes(nodes, timeout_s=WAIT_S)
+        print(*((home / "out.log").read_text()[-3000:] for home in homes))

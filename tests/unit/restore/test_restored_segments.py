@@ -1,0 +1,134 @@
+"""Which segments of an archive make up a restored log, and where its replicas go."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections import Counter
+from pathlib import Path
+from uuid import UUID
+
+import pytest
+
+from raftlog.core.log.checkpoint_text import format_checkpoint
+from raftlog.core.log.producers import ProducerStates
+from raftlog.core.tiering.objects import INDEXES, LOG, MANIFEST, Indexes, encode_objects, key_of
+from raftlog.core.tiering.segments import RemoteName, RemoteSegment
+from raftlog.errors import StoreError
+from raftlog.restore.metadata import NewTopic, numbers_after, place
+from raftlog.restore.segments import SegmentReader, Segments
+from raftlog.slices import at_once
+from raftlog.storage.stores.directory import DirectoryStore
+
+NAME = RemoteName("orders", UUID(int=1000), 0)
+
+
+def put(root: Path, start: int, end: int, history: dict[int, int] = {0: 0}) -> Path:  # noqa: B006
+    """Write a segment of a log whose leader epochs begin as in `history`. Return the path of its objects without their suffix."""
+    entries = list(history.items())
+    first = max(epoch for epoch, offset in entries if offset <= start)
+    segment = RemoteSegment(os.urandom(16), start, end, 3, 0, 0, ((first, start), *(each for each in entries if each[1] > start)))
+    indexes = Indexes(b"", b"", at_once(ProducerStates().to_snapshot()), format_checkpoint(entries).encode(), b"")
+    path = root / key_of(NAME, segment)
+    path.parent.mkdir(parents=True, exist_ok=True)
+    for suffix, content in zip((LOG, INDEXES, MANIFEST), (b"log", *encode_objects(NAME, segment, indexes, (0,), broker_id=1)), strict=True):
+        path.with_suffix(suffix).write_bytes(content)
+    return path
+
+
+def read(root: Path, start_offset: int = 0) -> tuple[tuple[int, int] | None, Segments]:
+    async def work() -> Segments:
+        reader = SegmentReader(store := DirectoryStore(str(root)))
+        async for stored in store.list(""):
+            reader.note(stored)
+        for item in reader.unread([NAME]):
+            await reader.read_manifest(*item)
+        found = await reader.segments_of(NAME, start_offset=start_offset)
+        await store.close()
+        return found
+
+    found = asyncio.run(work())
+    return found.lineage and (found.lineage.start_offset, found.lineage.last.end_offset), found
+
+
+def test_segments_may_overlap_and_an_unfinished_one_is_ignored(tmp_path: Path) -> None:
+    for start, end in ((0, 10), (5, 12), (10, 20), (12, 30)):
+        put(tmp_path, start, end)
+    unfinished = put(tmp_path, 30, 40)
+    unfinished.with_suffix(MANIFEST).unlink()
+    offsets, found = read(tmp_path, 3)
+    assert (offsets, found.losses, found.notices, len(found.whole)) == ((3, 30), [], [], 4)
+    assert [tmp_path / key_of(NAME, segment) for segment in found.unfinished] == [unfinished]
+
+
+@pytest.mark.parametrize("epoch", [1, 2_000_001])
+def test_the_highest_epoch_wins_over_a_longer_log(tmp_path: Path, epoch: int) -> None:
+    """As after an unclean election, or if the former cluster has added a segment after a restore."""
+    put(tmp_path, 0, 20)
+    put(tmp_path, 20, 50)
+    put(tmp_path, 15, 25, {0: 0, epoch: 15})
+    offsets, found = read(tmp_path)
+    assert (offsets, found.losses, found.epoch_max) == ((0, 25), [], epoch)
+    assert "other records at the offsets 15 to 49" in found.notices[0]
+
+
+def test_a_wiped_replica_shadows_all(tmp_path: Path) -> None:
+    put(tmp_path, 0, 100)
+    put(tmp_path, 0, 5, {3: 0})
+    offsets, found = read(tmp_path)
+    assert offsets == (0, 5) and "offsets 0 to 99" in found.notices[0]
+
+
+def test_a_segment_of_another_history_fills_no_gap(tmp_path: Path) -> None:
+    put(tmp_path, 0, 30)
+    put(tmp_path, 20, 30, {0: 0, 1: 10})
+    offsets, found = read(tmp_path)
+    assert offsets == (20, 30) and "the offsets 10 to 19" in found.losses[0]
+
+
+def test_what_lies_below_the_start_is_not_missed(tmp_path: Path) -> None:
+    put(tmp_path, 0, 10).with_suffix(LOG).unlink()
+    put(tmp_path, 20, 30)
+    put(tmp_path, 40, 50, {0: 40})
+    offsets, found = read(tmp_path)
+    assert (offsets, found.losses) == ((40, 50), [])
+
+
+def test_missing_first_segments_are_mentioned(tmp_path: Path) -> None:
+    put(tmp_path, 20, 30)
+    offsets, found = read(tmp_path, 5)
+    assert (offsets, found.losses) == ((20, 30), []) and "begin at offset 20, not 5" in found.notices[0]
+
+
+@pytest.mark.parametrize(
+    ("number", "suffix", "expected"), [(0, MANIFEST, (10, 30)), (1, LOG, (20, 30)), (2, MANIFEST, (0, 20)), (2, INDEXES, (0, 20))]
+)
+def test_a_damaged_object_is_a_loss(tmp_path: Path, number: int, suffix: str, expected: tuple[int, int]) -> None:
+    path = [put(tmp_path, start, start + 10) for start in (0, 10, 20)][number].with_suffix(suffix)
+    path.write_bytes(b"" if suffix == LOG else bytes(path.stat().st_size))
+    offsets, found = read(tmp_path)
+    assert offsets == expected and path.name in found.losses[-1]
+
+
+def test_a_damaged_object_is_no_loss_if_others_have_its_records(tmp_path: Path) -> None:
+    put(tmp_path, 0, 20)
+    put(tmp_path, 20, 30)
+    put(tmp_path, 10, 25).with_suffix(INDEXES).unlink()
+    offsets, found = read(tmp_path)
+    assert (offsets, found.losses) == ((0, 30), []) and "is missing" in found.notices[0]
+
+
+@pytest.mark.parametrize("node_count", [1, 2, 3, 5])
+def test_replicas_are_spread(node_count: int) -> None:
+    placed = place([NewTopic(name, UUID(int=0), (3,) * 30, {}) for name in "ab"], range(1, node_count + 1))
+    partitions = [*placed["a"], *placed["b"]]
+    assert {len(set(replicas)) for replicas in partitions} == {min(3, node_count)}
+    assert set(Counter(replicas[0] for replicas in partitions).values()) == {60 // node_count}
+    assert len(set(Counter(node for replicas in partitions for node in replicas).values())) == 1
+
+
+def test_each_owner_since_the_state_gets_a_gap() -> None:
+    assert numbers_after(17, 3000, generations=1) == (2_000_000, 2_000_003_000)
+    assert numbers_after(2_000_017, 3000, generations=2) == (6_000_000, 4_000_003_000)
+    with pytest.raises(StoreError, match="run out of epochs"):
+        numbers_after(2**31 - 10, 0, generations=1)
