@@ -1,0 +1,33 @@
+"""Version 1 of all objects of an archive, and of the catalog's snapshot. The sample never changes: later releases must restore it."""
+
+import shutil
+from pathlib import Path
+
+import pytest
+
+from raftlog.core.tiering.catalog import Catalog
+from raftlog.local.ports import free_ports
+from raftlog.local.restore import RestoreOptions, restore_cluster
+from raftlog.slices import at_once
+from tests.restored import in_kit
+
+SAMPLE = Path(__file__).with_name("archive-1")
+
+
+@pytest.mark.long
+def test_the_bucket_is_restored(tmp_path: Path) -> None:
+    archive, new = shutil.copytree(SAMPLE / "bucket", tmp_path / "bucket"), tmp_path / "new"
+    findings = restore_cluster(RestoreOptions(archive=str(archive), directory=new, nodes=1, base_port=free_ports(3)[0], deleted=["gone"])).findings
+    found = {each.topic: (each.source, each.start, each.end) for each in findings.partitions}
+    assert found == {"_schemas": ("copy", 0, 1), "gone": ("copy", 0, 3), "orders": ("tiered", 1, 6), "prices": ("copy", 0, 3)}
+    assert findings.complete_ms and not findings.losses
+    assert {"groups": 1, "users": 1, "quotas": 1, "schemas": 1}.items() <= findings.counts.items()
+    with in_kit(new) as cluster:
+        assert [record.value for record in cluster.records("prices", count=3)] == [b"a", b"b", b"c"]
+        assert [record.value for record in cluster.records("orders", count=5)] == [b"b", b"c", b"a", b"b", b"c"]
+        assert cluster.committed("billing") == {("orders", 0): 2}
+
+
+def test_the_snapshot_of_the_catalog() -> None:
+    (partition,) = at_once(Catalog.from_snapshot((SAMPLE / "raftlog-remote-segments").read_bytes())).partitions.values()
+    assert (str(partition.name), [(each.start_offset, each.end_offset) for each in partition.finished]) == ("orders-0", [(0, 3), (3, 6)])
