@@ -1,0 +1,6 @@
+"""`scripts/chaos-restore`: a cluster loses all its machines under load, and is restored from its archive.
+
+run.py      one run from start to verdict
+clients.py  the load, in a process of its own
+compare.py  compares the restored cluster with the clients' history
+"""

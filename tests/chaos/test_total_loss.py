@@ -1,0 +1,19 @@
+"""Short runs of `scripts/chaos-restore`: all nodes are lost under load, and the cluster is restored from its archive."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+RUN_TIMEOUT_S = 900.0  # A run takes about 20 s, and its own waits end earlier with a better message.
+
+
+@pytest.mark.parametrize("more", [pytest.param([], marks=pytest.mark.long), pytest.param(["--quiet"], marks=pytest.mark.soak)], ids=["busy", "quiet"])
+def test_the_restored_cluster_has_what_the_clients_saw(tmp_path: Path, more: list[str]) -> None:
+    options = ["--nodes=2", "--restored-nodes=1", "--seconds=2", "--interval=3", "--unhurried", f"--dir={tmp_path}", *more]
+    command = [sys.executable, "-m", "total_loss.run", *options]
+    done = subprocess.run(command, cwd=Path(__file__).parents[2] / "scripts", capture_output=True, text=True, timeout=RUN_TIMEOUT_S, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
