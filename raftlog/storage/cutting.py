@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from bisect import bisect_right
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
@@ -155,6 +156,10 @@ class LogCuts(LogState):
                 break
             surplus_bytes -= segment.size_bytes
             count += 1
+        if config.remote_storage_enable and count > (hidden_count := bisect_right(segments.bases, self.log_start_offset) - 1):
+            start_offset = segments.bases[count] if count < len(segments) else self.log_end_offset
+            if self.advance_log_start(start_offset):  # They go after a checkpoint. Otherwise a crash would leave them to be sought in the archive.
+                count = hidden_count
         if count:
             self._delete_oldest(count)
         return count

@@ -99,6 +99,16 @@ def test_after_a_power_loss_a_log_has_continued_wholly_or_not_at_all() -> None:
         assert_knows_its_past(log)
 
 
+def test_segments_without_a_copy_stay_until_the_next_check_after_the_start_has_moved() -> None:
+    """A start takes all records between the checkpointed start and the first segment for archived."""
+    log, steps = run(filled(MemoryFiles())), []
+    for size_bytes in (2700, 1800, 0, 0):
+        log.reconfigure(config_of(**CONFIG, remote_log_copy_disable=True, retention_bytes=size_bytes))
+        log.delete_old_segments(T0, COUNT)
+        steps.append((log.earliest_offset, log.segments.bases[0]))
+    assert steps == [(3, 0), (6, 3), (12, 6), (12, 12)]
+
+
 async def extract_of(log: Log, start: int, end: int) -> Extract:
     producers = await log.producers_at(start)
     return await extract(log, producers, start_offset=start, end_offset=end, segment_id=bytes(16), now_ms=T0, is_valid=lambda: True)
