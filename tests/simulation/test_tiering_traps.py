@@ -238,6 +238,17 @@ async def test_a_topic_that_was_compacted_is_read_across_its_holes(scene: Scene)
         assert await scene.read(offset) == [record for record in before if record[0] >= offset]
 
 
+@on_stage()
+async def test_a_missing_object_is_an_outage_and_no_deletion(scene: Scene) -> None:
+    await scene.create()
+    await scene.write(3)
+    await scene.until_remote()
+    scene.store.set_fault(StoreFault.MISSING)
+    assert (await scene.fetch({0: 0}))[0].error_code == ErrorCode.kafka_storage_error
+    scene.store.set_fault(None)
+    assert await scene.read() == scene.written
+
+
 def _without_epochs() -> object:
     return mock.patch.object(RemoteSegment, "agreed_end", lambda self, epochs, offset: self.end_offset)
 
@@ -256,6 +267,8 @@ def _snapshot_trusted() -> object:
         (_without_epochs, test_records_that_an_unclean_election_has_lost_are_not_served, {}),
         (_snapshot_trusted, test_a_start_reads_only_what_a_valid_snapshot_lacks, {"snapshot": "of another history"}),
         (MUTANTS["segments-counted-twice"].planted, test_a_new_leader_counts_no_segment_twice, {}),
+        (MUTANTS["unfinished-uploads-stay"].planted, test_failed_uploads_do_not_count_and_are_deleted, {}),
+        (MUTANTS["missing-object-taken-for-deleted"].planted, test_a_missing_object_is_an_outage_and_no_deletion, {}),
         (MUTANTS["aborted-only-from-one-segment"].planted, test_aborted_records_are_hidden_wherever_their_marker_is, {"is_marker_local": True}),
     ],
 )

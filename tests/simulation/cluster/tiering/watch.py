@@ -170,6 +170,8 @@ class TierWatch:
             archived, start = self._archived(name), self._starts[name]
             if missing := [batch.start for batch in self.committed[name] if batch.end > start and batch not in archived]:
                 yield "not archived", f"offset {missing[0]} of {name}, which begins at {start}"
+            # A leader that fails at once may keep a DeleteRecords to itself. The next one then needs these records.
+            start = min(log.earliest_offset for _, each, log, _ in self._replicas() if each == name)
             for segment_id, objects in segments_in(self._cluster.store.objects, *name).items():
                 ends = [batch.end for batch in batches_in(objects.get("log", b""))]
                 if segment_id in self._doomed and not set(map(id, objects.values())) & set(map(id, self._doomed[segment_id])):
