@@ -23,6 +23,7 @@ from raftlog.config.variables import variable_of
 from raftlog.core.metadata import records as r
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.core.metadata.replay import apply_batch
+from raftlog.datadir import plugin_settings
 from raftlog.errors import ApiError, ConfigError, RaftlogError
 from raftlog.ids import CLAIM_CONFIG_PREFIX, METADATA_TOPIC
 from raftlog.protocol.batches import decode_batch
@@ -39,7 +40,14 @@ from raftlog.text.properties import PLACEHOLDER, edit_properties, in_ascii, pars
 from raftlog.text.shell import shell_command
 
 KAFKAS_SEGMENT_BYTES_MIN: Final = 1024 * 1024  # Kafka 4 does not start with a topic below it.
-OWN_SETTINGS: Final = ("allow.insecure.listeners", "broker.machine", "metrics.listener", "listener.name.metrics.")
+OWN_SETTINGS: Final = (
+    "allow.insecure.listeners",
+    "broker.machine",
+    "metrics.listener",
+    "listener.name.metrics.",
+    "log.remote.storage.enable",
+    "archive.",
+)
 # What is lost with the settings that bring code of their own into Kafka. raftlog runs none.
 PLUGINS: Final[Mapping[str, str]] = {
     "principal.builder.class": "users may get other names, so that their ACLs and quotas no longer apply",
@@ -85,14 +93,17 @@ def to_kafka(config: Path) -> Examined:
     texts = _read(config)
     settings = load(_text(config))
     identity, image = _examine(settings)
-    converted = _settings_of_kafka(texts, settings)
-    own = sorted(name for name in texts if name.startswith(OWN_SETTINGS))
+    tiering = plugin_settings.for_kafka(_settings_of_kafka(texts, settings), settings, image)
+    converted = tiering.settings
+    own = sorted(name for name in texts if name.startswith(OWN_SETTINGS) and name not in plugin_settings.TRANSLATED)
+    left_out = [f"these settings have no meaning in Kafka, so they are left out: {', '.join(own)}"] if own else []
+    in_files = (*_commas(settings), *_small_segments(settings, image), *_outdated_vote(settings, image), *_open_transaction(settings))
     return Examined(
         cluster_id=identity.cluster_id,
         node_id=identity.node_id,
         directories=_directories(settings),
-        obstacles=(*_commas(settings), *_small_segments(settings, image), *_outdated_vote(settings, image), *_open_transaction(settings)),
-        notes=(f"these settings have no meaning in Kafka, so they are left out: {', '.join(own)}",) if own else (),
+        obstacles=(*in_files, *tiering.obstacles),
+        notes=(*left_out, *tiering.notes),
         settings=converted,
         text=in_ascii(edit_properties(_text(config), dict.fromkeys(texts) | converted)),
     )
@@ -100,7 +111,9 @@ def to_kafka(config: Path) -> Examined:
 
 def from_kafka(config: Path) -> Examined:
     """Examine a node of Apache Kafka that raftlog will run. Raises CannotMigrate, ConfigError."""
-    texts, notes = _read(config), []
+    present = _read(config)
+    tiering = plugin_settings.for_raftlog(present)
+    texts, notes = tiering.settings, tiering.notes
     unknown = sorted(name for name in texts if key_of(name) is None or name == PROVIDERS)
     if unknown:
         notes.append(f"these settings have no meaning in raftlog, so they are left out: {', '.join(unknown)}")
@@ -108,7 +121,7 @@ def from_kafka(config: Path) -> Examined:
     provided = _provided(kept, providers=texts.get(PROVIDERS, ""))
     variables = {name: os.environ[variable_of(name)] for name in provided if name in KEYS and variable_of(name) in os.environ}
     notes += [f"{name} is left out: start the node with the variable {variable_of(name)}, as it is set now" for name in variables]
-    obstacles = [_needs_value(name, kept[name]) for name in provided if name not in variables]
+    obstacles = [*tiering.obstacles, *(_needs_value(name, kept[name]) for name in provided if name not in variables)]
     kept = {name: text for name, text in kept.items() if name not in variables}
     try:
         settings = load(overrides=kept | variables)
@@ -125,14 +138,15 @@ def from_kafka(config: Path) -> Examined:
     notes += _without_effect({*settings.ignored, *(name for name in stored if name not in KEYS and listener_key(name) is None)})
     if "log.dirs" not in variables:
         kept["log.dirs"] = join_list(_directories(settings))
+    completed = plugin_settings.Translation(kept) if tiering.obstacles else plugin_settings.with_metadata(kept, settings, image)
     return Examined(
         cluster_id=identity.cluster_id,
         node_id=identity.node_id,
         directories=_directories(settings),
-        obstacles=(*obstacles, *_remote_topics(settings, image)),
-        notes=tuple(notes),
-        settings=kept,
-        text=edit_properties(_text(config), dict.fromkeys(texts) | kept),
+        obstacles=(*obstacles, *completed.obstacles),
+        notes=(*notes, *completed.notes),
+        settings=completed.settings,
+        text=edit_properties(_text(config), dict.fromkeys(present) | completed.settings),
     )
 
 
@@ -265,12 +279,6 @@ def _open_transaction(settings: Settings) -> Iterator[str]:
     if any(isinstance(r.decode(value), r.BeginTransactionRecord) for value in values):
         remedy = "start the cluster once, this node with `--set metadata.log.max.record.bytes.between.snapshots=100`, and stop it"
         yield f"{snapshot.path} has a part of a metadata transaction, and Apache Kafka does not start with it: {remedy}"
-
-
-def _remote_topics(settings: Settings, image: MetadataImage) -> Iterator[str]:
-    for name in sorted(image.topics):
-        if image.topic_configs(name).get("remote.storage.enable", "").lower() == "true":
-            yield f"topic {name} has records in remote storage, which raftlog can't read: turn off remote.storage.enable in Kafka first"
 
 
 # --- settings ---------------------------------------------------------------------------------------------------------

@@ -37,11 +37,16 @@ def seaweedfs(place: Path) -> str:
     return on_the_path(place / "bin" / "weed")
 
 
+def kafka_plugin(place: Path) -> str:
+    return f"export KAFKA_PLUGIN_CLASSPATH={shlex.quote(programs.tiered_storage_plugin(place))}"
+
+
 PROGRAMS: Final[Mapping[str, Callable[[Path], str]]] = {
     "kcat": lambda place: on_the_path(programs.from_debian(place, kcat.PACKAGES)),
     "prometheus": lambda place: on_the_path(programs.from_debian(place, ("prometheus",))),
     "kafka": kafka,
     "seaweedfs": seaweedfs,
+    "kafka-plugin": kafka_plugin,
 }
 
 

@@ -34,6 +34,7 @@ GO_MODULES: Final[Mapping[str, Mapping[str, str]]] = {
 
 
 KAFKA_JARS: Final[Mapping[str, str]] = {f"org.apache.kafka:{name}": KAFKA for name in ("kafka_2.13", "kafka-tools", "kafka-streams")}
+PLUGIN_JARS: Final[Mapping[str, str]] = {f"io.aiven:tiered-storage-for-apache-kafka-{name}": "1.0.0" for name in ("core", "storage-filesystem")}
 DEBEZIUM: Final = "3.7.1.Final"
 FLINK: Final = "2.2.1"
 STREAMS_TESTS: Final = "4.3.0"  # The last version of Kafka Streams that was published with its smoke test. It tests the clients of KAFKA.
@@ -304,6 +305,11 @@ def built_with_maven(place: Path, artifacts: Mapping[str, str], sources: Path | 
     if sources is not None:
         run(["javac", "-cp", jars, "-d", "classes", *(str(source) for source in sorted(sources.glob("*.java")))], place)
     return f"{place / 'classes'}:{jars}"
+
+
+def tiered_storage_plugin(place: Path) -> str:
+    """Download Aiven's plugin for a directory, and build the class that it lacks. Return the class path that follows Kafka's. Raises Skipped."""
+    return built_with_maven(place, PLUGIN_JARS, SOURCES / "plugin")
 
 
 def from_debian(place: Path, packages: Sequence[str]) -> Path:

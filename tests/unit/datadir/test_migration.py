@@ -6,16 +6,22 @@ import asyncio
 import contextlib
 import hashlib
 import json
+import os
 import random
+import sys
 from collections.abc import AsyncIterator, Mapping
 from pathlib import Path
+from uuid import UUID
 
 import pytest
 from raftlog_cli.main import run
 
 from raftlog.config.loading import load
 from raftlog.core.metadata import records as r
+from raftlog.datadir import plugin_settings
 from raftlog.environment import Environment, SystemClock
+from raftlog.ids import REMOTE_METADATA_TOPIC
+from raftlog.local.node_files import read_properties
 from raftlog.local.ports import free_ports
 from raftlog.network.listener import OsNetwork
 from raftlog.quorum.disk.journal import KIND_NO_OP, Journal
@@ -170,3 +176,98 @@ def test_comments_and_changes_by_hand_stay(tmp_path: Path, capsys: pytest.Captur
         assert target.read_text().partition("\n")[2] == source.read_text()
     target.write_text(f"{target.read_text()}broker.rack=a\n")
     assert "move it away" in refusal(directory, "from-kafka", capsys)
+
+
+AIVEN = {
+    "remote.log.storage.system.enable": "true",
+    "remote.log.storage.manager.class.name": plugin_settings.PLUGIN,
+    "rsm.config.storage.backend.class": plugin_settings.S3_BACKEND,
+    "rsm.config.storage.s3.bucket.name": "bucket",
+    "rsm.config.storage.aws.access.key.id": "id",
+    "rsm.config.storage.aws.secret.access.key": "secret",
+}
+TIERED_TOPIC = (
+    r.TopicRecord(name="t", topic_id=UUID(int=7)),
+    r.ConfigRecord(resource_type=2, resource_name="t", name="remote.storage.enable", value="true"),
+)
+
+
+@pytest.mark.parametrize(
+    "store",
+    [
+        {"archive.url": "/mnt/archive"},
+        {"archive.url": "s3://bucket", "archive.s3.region": "eu-west-1", "archive.s3.credentials": "environment"},
+        {
+            "archive.url": "s3://bucket/a/b",
+            "archive.s3.endpoint": "http://127.0.0.1:1",
+            "archive.s3.region": "us-east-1",
+            "archive.s3.access.key.id": "id",
+            "archive.s3.secret.access.key": "top-secret",
+        },
+    ],
+    ids=["directory", "Amazon", "other server"],
+)
+def test_the_archive_goes_there_and_back(tmp_path: Path, capsys: pytest.CaptureFixture[str], store: dict[str, str]) -> None:
+    if sys.platform == "win32" and store["archive.url"].startswith("/"):
+        store = {"archive.url": "C:/archive"}
+    directory = tmp_path / "node"
+    prepare(directory, archive_interval_ms="1000", log_remote_storage_enable="true", **store)
+    with_metadata(directory, *TIERED_TOPIC)
+    assert run(["migrate", "to-kafka", str(directory)]) == 0
+    of_kafka = read_properties(directory / "kafka.properties")
+    assert not [name for name in of_kafka if name.startswith(("archive.", "log.remote.storage"))]
+    assert of_kafka[plugin_settings.PARTITION_COUNT] == "1"
+    assert of_kafka.get("rsm.config.key.prefix") == ("a/b/" if "archive.s3.endpoint" in store else None)
+    assert run(["migrate", "from-kafka", str(directory), "--config-file", str(directory / "kafka.properties")]) == 0
+    back = {name: value for name, value in read_properties(directory / "raftlog.properties").items() if name.startswith(("archive.", "rsm."))}
+    assert back == store | {"archive.url": store["archive.url"] if "://" in store["archive.url"] else os.path.normpath(store["archive.url"])}
+    said = capsys.readouterr().out
+    assert "left out: archive.interval.ms, log.remote.storage.enable\n" in said and "makes no backup" in said and "top-secret" not in said
+
+
+@pytest.mark.parametrize(
+    ("changes", "problem"),
+    [
+        ({"rsm.config.compression.enabled": "true"}, "the plugin compresses segments"),
+        ({"rsm.config.encryption.enabled": "TRUE"}, "the plugin encrypts segments"),
+        ({"rsm.config.segment.format": "iceberg"}, "the plugin converts segments"),
+        ({"remote.log.storage.manager.class.name": "a.B"}, "is a.B, but raftlog reads only the objects of"),
+        ({"remote.log.metadata.manager.class.name": "a.C"}, "is a.C, but raftlog finds remote segments only in"),
+        ({"rsm.config.storage.backend.class": "a.GcsStorage"}, "is a.GcsStorage, but an archive is a directory or in S3"),
+        ({"rsm.config.key.prefix": "shop-"}, "does not end with /"),
+        ({"rsm.config.storage.aws.access.key.id": "", "rsm.config.storage.aws.secret.access.key": ""}, "add archive.s3.credentials"),
+        ({"rsm.config.storage.aws.session.token": "t"}, "add archive.s3.credentials"),
+        ({"remote.log.storage.manager.impl.prefix": "p.", "p.storage.backend.class": "a.D"}, "p.storage.backend.class is a.D"),
+        ({"remote.log.storage.system.enable": "false"}, "topic t has records in remote storage, but the node's file lacks"),
+    ],
+)
+def test_tiered_storage_that_raftlog_cannot_continue(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], changes: dict[str, str], problem: str
+) -> None:
+    prepare(tmp_path / "node", **AIVEN | changes)
+    with_metadata(tmp_path / "node", *TIERED_TOPIC)
+    assert problem in refusal(tmp_path / "node", "from-kafka", capsys)
+
+
+def test_the_topic_of_remote_segments_counts(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    directory, topic_id = tmp_path / "node", UUID(int=8)
+    prepare(directory, **AIVEN)
+    placed = {"replicas": (1,), "isr": (1,), "removing_replicas": (), "adding_replicas": (), "leader": 1, "leader_epoch": 0, "partition_epoch": 0}
+    topic = [r.TopicRecord(name=REMOTE_METADATA_TOPIC, topic_id=topic_id)]
+    topic += [r.PartitionRecord(partition_id=index, topic_id=topic_id, **placed) for index in range(3)]
+    with_metadata(directory, *topic)
+    assert "deletes old records" in refusal(directory, "from-kafka", capsys)
+    with_metadata(directory, *topic, r.ConfigRecord(resource_type=2, resource_name=REMOTE_METADATA_TOPIC, name="retention.ms", value="-1"))
+    assert run(["migrate", "from-kafka", str(directory)]) == 0
+    assert "flush.messages=1" in capsys.readouterr().out
+    assert read_properties(directory / "raftlog.properties")[plugin_settings.PARTITION_COUNT] == "3"
+
+
+@pytest.mark.parametrize(
+    ("settings", "problem"),
+    [({"archive.url": "s3://bucket", "archive.read.only": "true"}, "Kafka would write to the archive"), ({}, "file lacks archive.url")],
+)
+def test_an_archive_that_kafka_cannot_continue(tmp_path: Path, capsys: pytest.CaptureFixture[str], settings: dict[str, str], problem: str) -> None:
+    prepare(tmp_path / "node", **settings)
+    with_metadata(tmp_path / "node", *TIERED_TOPIC)
+    assert problem in refusal(tmp_path / "node", "to-kafka", capsys)
