@@ -30,7 +30,7 @@ class Watch(loop_watch.LoopWatch):
 loop_watch.LoopWatch, loop_watch.TICK_S, loop_watch.WARNING_S = Watch, {TICK_MS / 1000}, {LOGGED_MS_MIN / 1000}
 runpy.run_module("raftlog_cli", run_name="__main__")
 """
-_HELD: Final = re.compile(rb"the event loop was held for (\d+) ms")
+_HELD: Final = re.compile(rb"the event loop was held for (\d+) ms(?:, mostly by (.*?)\. Clients)?")
 
 
 class WatchedCluster(LocalCluster):
@@ -46,7 +46,10 @@ class Holds:
     def __init__(self, cluster: LocalCluster) -> None:
         self._starts: dict[Path, int] = {node.log: node.log.stat().st_size if node.log.exists() else 0 for node in cluster.nodes.values()}
 
-    def longest_ms(self) -> float:
-        """Return the longest hold of any node, or LOGGED_MS_MIN if all were shorter."""
+    def longest(self) -> tuple[float, str]:
+        """Return the longest hold of any node in ms, or LOGGED_MS_MIN if all were shorter, and the function that had most of it."""
         texts = [log.read_bytes()[start:] for log, start in self._starts.items() if log.exists()]
-        return max((float(found) for text in texts for found in _HELD.findall(text)), default=LOGGED_MS_MIN)
+        return max(((float(ms), where.decode()) for text in texts for ms, where in _HELD.findall(text)), default=(LOGGED_MS_MIN, ""))
+
+    def longest_ms(self) -> float:
+        return self.longest()[0]

@@ -9,14 +9,18 @@ from pathlib import Path
 from typing import Any, ClassVar, Final
 
 from clusters.local_cluster import LocalCluster, Node
+from raftlog.config.loading import load
+from raftlog.core.metadata.image import MetadataImage
+from raftlog.datadir import plugin_settings
+from raftlog.datadir.migration import OWN_SETTINGS
 from raftlog.local.node_files import write_properties
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests" / "conformance"))
 
-from matrix.programs import KAFKA, Java, Skipped
+from matrix.programs import KAFKA, Java, Skipped, tiered_storage_plugin
 
-__all__ = ["KAFKA", "KafkaCluster", "Skipped"]
+__all__ = ["KAFKA", "KafkaCluster", "Skipped", "TieredKafkaCluster"]
 
 # The JVM options of Kafka 4's bin/kafka-server-start.sh, without garbage collector logging.
 HEAP: Final = ("-Xmx1G", "-Xms1G")
@@ -47,3 +51,16 @@ class KafkaCluster(LocalCluster):
 
     def command(self, node: Node) -> list[str]:
         return ["java", *HEAP, *OPTIONS, "-cp", self.jars, "kafka.Kafka", str(node.config)]
+
+
+class TieredKafkaCluster(KafkaCluster):
+    """A KafkaCluster with Aiven's plugin on the directory in `archive.url`, set up as `raftlog migrate to-kafka` does. Call `fetch` first."""
+
+    @classmethod
+    def fetch(cls, directory: Path) -> None:
+        super().fetch(directory)
+        cls.jars += f":{tiered_storage_plugin(directory / 'plugin')}"
+
+    def prepare(self, node: Node, settings: Mapping[str, str], *, cluster_id: str) -> None:
+        others = {name: value for name, value in settings.items() if not name.startswith(OWN_SETTINGS)}
+        super().prepare(node, plugin_settings.for_kafka(others, load(overrides=settings), MetadataImage()).settings, cluster_id=cluster_id)

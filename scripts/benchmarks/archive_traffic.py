@@ -1,0 +1,215 @@
+"""Measure uploads to the archive, reads from it, and what uploads cost the producers."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import socket
+import struct
+import sys
+import threading
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from typing import Final
+
+from clusters import seaweed
+from clusters.kafka_cluster import TieredKafkaCluster
+from clusters.local_cluster import HOST, LocalCluster, cpu_s
+from confluent_kafka import Producer
+
+from benchmarks import archive_clusters as steps
+from benchmarks.archive_clusters import BATCH_RECORDS, RECORD_BYTES, SEGMENT_BYTES, Plan
+from benchmarks.client import SAMPLE_TIMEOUT_S, admin_of
+from benchmarks.cold_reading import LINGERS_MS, NEW, p99_ms
+from benchmarks.holds import LOGGED_MS_MIN, Holds, WatchedCluster
+from benchmarks.load import Target, drive
+from benchmarks.measures import MEBIBYTE
+from benchmarks.reading import FETCH_BYTES, connect, fetch, fetch_frame
+from benchmarks.shared import pids_of
+from raftlog.client.errors import ClientError
+from raftlog.local.node_files import edit_properties
+from raftlog.local.ports import free_ports
+
+DELAY_S: Final = 0.05
+JVM_WARM_UP_RUNS: Final = 2
+HOLD_MS_MAX: Final = 10
+HOLD: Final = (f"  longest hold of the event loop, {LOGGED_MS_MIN} for any shorter one", "ms", f"< {HOLD_MS_MAX} ms")
+ERROR_AT: Final = 32  # In a response of Fetch v11 with its length, without the name of the topic.
+RECORDS_SIZE_AT: Final = ERROR_AT + 34
+EMPTY_FETCHES_MAX: Final = 40  # In a row. Each may wait for half a second.
+MAXIMAL_RATE_S: Final = 1.0
+LATENCY_S: Final = 4.0
+IN_FLIGHT: Final = 5  # The default of Java's producer.
+
+
+# --- Uploads and reads ---
+
+
+def upload_and_read(plan: Plan) -> None:
+    size_bytes = 2 * (plan.runs + JVM_WARM_UP_RUNS) * plan.traffic_bytes
+    with plan.place(size_bytes) as place, steps.archiving(place, steps.in_directory(place), WatchedCluster) as cluster:
+        _read(plan, "a directory", cluster, _upload(plan, "a directory", cluster))
+    if plan.has_kafka:
+        with plan.place(size_bytes) as place, steps.archiving(place, steps.in_directory(place), TieredKafkaCluster) as cluster:
+            name = f"a directory, {cluster.name}"
+            _read(plan, name, cluster, _upload(plan, name, cluster))
+    if not seaweed.is_installed():
+        print(f"S3 is skipped: {seaweed.MISSING}", file=sys.stderr)
+        return
+    with plan.place(size_bytes) as place, seaweed.Seaweed(place / "s3") as s3, steps.archiving(place, s3.settings("shop"), WatchedCluster) as cluster:
+        topics = _upload(plan, "S3", cluster)
+        _read(plan, "S3", cluster, topics)
+        if "read" in plan.parts:
+            with delaying_proxy(s3.ports["s3.port"]) as port:
+                edit_properties(cluster.nodes[1].config, {"archive.s3.endpoint": f"http://{HOST}:{port}"})
+                steps.restart(cluster)
+                _read(plan, f"S3, {1000 * DELAY_S:.0f} ms added to each request", cluster, topics)
+
+
+def _rows(plan: Plan, part: str, cluster: LocalCluster, *rows: tuple[str, str, str]) -> list[list[float]]:
+    """Return the samples of these rows and of the holds. Those that are not shown are lists of their own."""
+    is_shown, is_ours = part in plan.parts, isinstance(cluster, WatchedCluster)
+    found = [plan.row(what, unit, target * is_ours) if is_shown else [] for what, unit, target in rows]
+    return [*found, plan.row(*HOLD) if is_shown and is_ours else []]
+
+
+def _note(rows: Sequence[list[float]], values: Sequence[float], *, run: int) -> None:
+    """Add a sample to each row. Runs below 0 warm up."""
+    for samples, value in zip(rows, values, strict=True):
+        samples += [value] * (run >= 0)
+
+
+def _longest_ms(holds: Holds) -> float:
+    hold_ms, where = holds.longest()
+    if hold_ms >= HOLD_MS_MAX:
+        print(f"  the event loop was held for {hold_ms:.0f} ms, mostly by {where}", file=sys.stderr, flush=True)
+    return hold_ms
+
+
+def _upload(plan: Plan, store: str, cluster: LocalCluster) -> dict[int, str]:
+    """Fill and tier a topic for each run, and return them."""
+    rows = _rows(plan, "upload", cluster, (f"upload to {store}", "MiB per CPU s", "> 100"), ("  by the clock", "MiB/s", ""))
+    topics = {run: f"tiered{run}" for run in range(0 if isinstance(cluster, WatchedCluster) else -JVM_WARM_UP_RUNS, plan.runs)}
+    batch, segment_bytes, (pid,) = steps.batch_of(BATCH_RECORDS), min(SEGMENT_BYTES, plan.traffic_bytes // 2), pids_of(cluster)
+    for run, topic in topics.items():
+        steps.fill(cluster, topic, batch, size_bytes=plan.traffic_bytes + MEBIBYTE // 2, segment_bytes=segment_bytes)
+        for path in steps.segments_of(cluster, topic):  # Otherwise the node's own syncs would count as a part of the upload.
+            with path.open("rb") as file:
+                os.fsync(file.fileno())
+        holds, before_s, began_s = Holds(cluster), cpu_s(pid), time.monotonic()
+        size_mib = steps.tier(cluster, topic) / MEBIBYTE
+        _note(rows, (size_mib / max(cpu_s(pid) - before_s, 0.01), size_mib / (time.monotonic() - began_s), _longest_ms(holds)), run=run)
+    return topics
+
+
+def _read(plan: Plan, store: str, cluster: LocalCluster, topics: Mapping[int, str]) -> None:
+    """Read each topic once, so that no cache of the node has it."""
+    if "read" not in plan.parts:
+        return
+    rows = _rows(plan, "read", cluster, (f"one consumer reads from {store}", "MiB/s", "> 200"), ("  by the node's CPU time", "MiB per CPU s", ""))
+    ends, (pid,) = {topic: steps.trim(cluster, topic) for topic in topics.values()}, pids_of(cluster)
+    for run, topic in topics.items():
+        holds, before_s, began_s = Holds(cluster), cpu_s(pid), time.monotonic()
+        size_mib = read_to(cluster.nodes[1].port, topic, ends[topic]) / MEBIBYTE
+        _note(rows, (size_mib / (time.monotonic() - began_s), size_mib / max(cpu_s(pid) - before_s, 0.01), _longest_ms(holds)), run=run)
+
+
+def read_to(port: int, topic: str, end_offset: int) -> int:
+    """Fetch the equal batches before an offset without opening them. Return their size. Raises ClientError."""
+    buffer, batch_bytes = memoryview(bytearray(2 * FETCH_BYTES)), len(steps.batch_of(BATCH_RECORDS))
+    count = empty_count = 0
+    with connect(port) as connection:
+        while (offset := count * BATCH_RECORDS) < end_offset:
+            fetch(connection, fetch_frame(topic, offset), buffer)
+            (code,), (size_bytes,) = (struct.unpack_from(form, buffer, at + len(topic)) for form, at in ((">h", ERROR_AT), (">i", RECORDS_SIZE_AT)))
+            empty_count = empty_count + 1 if size_bytes < batch_bytes else 0
+            if code or empty_count > EMPTY_FETCHES_MAX:
+                raise ClientError(f"a fetch of {topic} at offset {offset} has " + (f"the error code {code}" if code else "no records"))
+            count += max(size_bytes, 0) // batch_bytes
+    return count * batch_bytes
+
+
+@contextlib.contextmanager
+def delaying_proxy(target_port: int) -> Iterator[int]:
+    """Yield the port of a proxy for a port on this machine. It holds each request of HTTP back for DELAY_S."""
+
+    def copy(source: socket.socket, target: socket.socket, delay_s: float) -> None:
+        buffer = memoryview(bytearray(MEBIBYTE))
+        with contextlib.suppress(OSError):
+            while size := source.recv_into(buffer):
+                if delay_s and bytes(buffer[:8]).startswith((b"GET /", b"HEAD /", b"PUT /", b"POST /", b"DELETE /")):
+                    time.sleep(delay_s)
+                target.sendall(buffer[:size])
+        with contextlib.suppress(OSError):
+            target.shutdown(socket.SHUT_RDWR)
+
+    def serve(client: socket.socket) -> None:
+        with contextlib.suppress(OSError), client, connect(target_port) as server:
+            server.settimeout(None)
+            client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            threading.Thread(target=copy, args=(client, server, DELAY_S), daemon=True).start()
+            copy(server, client, 0)
+
+    def accept() -> None:
+        with contextlib.suppress(OSError):
+            while True:
+                threading.Thread(target=serve, args=(listener.accept()[0],), daemon=True).start()
+
+    (port,) = free_ports(1)
+    with socket.create_server((HOST, port)) as listener:
+        threading.Thread(target=accept, daemon=True).start()
+        yield port
+
+
+# --- The producers' latency ---
+
+
+def latency(plan: Plan) -> None:
+    """Each load has a new topic, which is deleted afterwards."""
+    with plan.place(10 * 10**9) as place, steps.archiving(place, steps.in_directory(place), WatchedCluster) as cluster:
+        steps.create(cluster, NEW, {})
+        with _loaded_topic(cluster, "maximal", is_tiered=False) as target:
+            driven = drive([target], seconds=MAXIMAL_RATE_S, in_flight=IN_FLIGHT, records=BATCH_RECORDS, record_bytes=RECORD_BYTES)
+        rate_per_s = driven.requests / driven.seconds / 4
+        plan.row("a quarter of the maximal rate of writes", "MiB/s").append(rate_per_s * len(steps.batch_of(BATCH_RECORDS)) / MEBIBYTE)
+        rows = []
+        for linger_ms in LINGERS_MS:
+            rows += [plan.row(f"  p99 of a producer with linger.ms={linger_ms} during uploads", "ms"), plan.row("    without uploads", "ms")]
+            rows.append(plan.row("    with them, divided by without", "times", "< 1.2"))
+        rows += [plan.row("  uploaded before the load ended", "%"), plan.row(*HOLD)]
+        own = {"bootstrap.servers": cluster.bootstrap_servers, "acks": 1, "log_level": 2}
+        producers = [Producer(own | {"linger.ms": linger_ms}) for linger_ms in LINGERS_MS]
+        for producer in producers:  # It connects.
+            producer.produce(NEW, b"", partition=0)
+            producer.flush(SAMPLE_TIMEOUT_S)
+        for run in range(plan.runs):
+            without, _, _ = _under_load(cluster, producers, f"plain{run}", rate_per_s, is_tiered=False)
+            during, share, hold_ms = _under_load(cluster, producers, f"tiered{run}", rate_per_s, is_tiered=True)
+            compared = (value for pair in zip(during, without, strict=True) for value in (*pair, pair[0] / pair[1]))
+            _note(rows, (*compared, 100 * share, hold_ms), run=run)
+
+
+@contextlib.contextmanager
+def _loaded_topic(cluster: LocalCluster, topic: str, *, is_tiered: bool) -> Iterator[Target]:
+    steps.create(cluster, topic, {"segment.bytes": SEGMENT_BYTES, "remote.storage.enable": str(is_tiered).lower()})
+    yield Target(cluster.nodes[1].port, topic, 0)
+    with admin_of(cluster) as admin:
+        admin.delete_topic(topic)
+    deadline_s = time.monotonic() + SAMPLE_TIMEOUT_S
+    while any(cluster.directory.glob(f"*/*/{topic}-*")) and time.monotonic() < deadline_s:
+        time.sleep(steps.POLL_S)
+
+
+def _under_load(
+    cluster: LocalCluster, producers: Sequence[Producer], topic: str, rate_per_s: float, *, is_tiered: bool
+) -> tuple[list[float], float, float]:
+    """Return the p99 of each producer, the share of the load that was uploaded meanwhile, and the longest hold."""
+    with _loaded_topic(cluster, topic, is_tiered=is_tiered) as target, ThreadPoolExecutor(1 + len(producers)) as threads:
+        holds, shape = Holds(cluster), {"in_flight": IN_FLIGHT, "records": BATCH_RECORDS, "record_bytes": RECORD_BYTES}
+        load = threads.submit(partial(drive, [target], seconds=LATENCY_S, requests_per_s=rate_per_s, **shape))
+        found = list(threads.map(partial(p99_ms, is_over=load.done), producers))
+        with admin_of(cluster) as admin:
+            tiered_offset = admin.find_offsets(topic, at="latest-tiered").popitem()[1].offset or 0
+        return found, tiered_offset / (load.result().requests * BATCH_RECORDS), _longest_ms(holds)
