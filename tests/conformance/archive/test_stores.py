@@ -223,10 +223,11 @@ def test_a_tiered_cluster_on_s3(server: Seaweed, fault: str, caplog: pytest.LogC
     with Cluster(nodes=1, settings=settings | {"archive.interval.ms": 500, "log.retention.check.interval.ms": 100}, directory=tmp_path) as cluster:
         cluster.create_topic("orders", config={"remote.storage.enable": "true", "segment.bytes": 100_000, "local.retention.bytes": 1})
         address = {"bootstrap.servers": cluster.bootstrap_servers}
-        producer = Producer(address | {"batch.size": 20_000})
-        for value in values:
-            producer.produce("orders", value)
-        assert producer.flush(WAIT_S) == 0
+        producer = Producer(address)
+        for start in range(0, len(values), 50):  # Requests that arrive together may end up in one segment.
+            for value in values[start : start + 50]:
+                producer.produce("orders", value)
+            assert producer.flush(WAIT_S) == 0
         log = cluster.node(1).logs.get(("orders", 0))
         if fault == "none":
             eventually(lambda: log.log_start_offset > 100)
