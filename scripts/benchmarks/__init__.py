@@ -2,4 +2,6 @@
 
 beside_kafka.py lists the workloads that are compared with Apache Kafka. They get their clusters from shared.py, and their steps from
 comparing.py and warming.py. results.py saves their samples and writes them into the manual.
+
+archive.py lists the measurements of the archive. They are in archive_traffic.py and archive_starts.py, and share archive_clusters.py.
 """
