@@ -30,7 +30,7 @@ from raftlog.storage.files import OsFiles
 from raftlog.testing import Cluster
 from tests.in_process import run_here
 from tests.restored import in_kit
-from tests.waiting import PATIENT, WAIT_S, eventually
+from tests.waiting import PATIENT, WAIT_S, catch_up, eventually
 
 COUNT = 300
 QUICK = {"archive.interval.ms": 500, "log.retention.check.interval.ms": 200}
@@ -293,6 +293,24 @@ def test_open_transactions_are_aborted_and_a_group_is_moved_back(tmp_path: Path)
         for topic, kept in (("orders", b"first"), ("prices", b"torn")):
             send(cluster.bootstrap_servers, topic, [b"new"])
             assert values_of(cluster.bootstrap_servers, topic, 2) == [kept, b"new"]
+
+
+def test_segments_are_followed_by_the_copy_if_uploads_were_switched_off(tmp_path: Path) -> None:
+    """The cluster has no eligible leader replicas, so its partitions get their first leaders in another way."""
+    (archive := tmp_path / "archive").mkdir()
+    with Cluster(2, {"archive.url": str(archive), **QUICK}) as cluster, Admin(cluster.bootstrap_servers, timeout_s=WAIT_S) as admin:
+        run_here("-b", cluster.bootstrap_servers, "cluster", "features", "downgrade", "-f", "eligible.leader.replicas.version=0")
+        cluster.create_topic("orders", config=TIERED | {"min.insync.replicas": 1})
+        send(cluster.bootstrap_servers, "orders", VALUES[:250])
+        wait_for_archive(archive, {"orders-0": (0, 250)})
+        cluster.wait_until(lambda: all(cluster.node(node).logs.get(("orders", 0)).log_start_offset > 0 for node in (1, 2)))
+        admin.alter_configs("topic", "orders", configs={"remote.log.copy.disable": "true", "local.retention.bytes": "-2"})
+        catch_up(cluster)
+        send(cluster.bootstrap_servers, "orders", VALUES[250:])
+        wait_for_archive(archive, {"orders-0": (0, COUNT)})
+    assert restore(archive, "--dir", tmp_path / "new", "--nodes", 2)["partitions"][0]["source"] == "tiered and copy"
+    with in_kit(tmp_path / "new") as cluster:
+        assert values_of(cluster.bootstrap_servers, "orders", COUNT) == VALUES
 
 
 def run(*arguments: object) -> str:
