@@ -218,8 +218,7 @@ class LeaderResponses:
         item = {"partition": name.partition, "current_leader_epoch": followed.leader_epoch, "leader_epoch": epoch}
         fields = {"replica_id": self._own_id, "topics": ({"topic": name.topic, "partitions": (item,)},)}
         found = (await peer.request(ApiKey.OFFSET_FOR_LEADER_EPOCH, fields, timeout_ms=REQUEST_TIMEOUT_MS)).topics[0].partitions[0]
-        if found.error_code:
-            raise error_for(found.error_code)
+        _check(found.error_code)
         return bool(found.leader_epoch == epoch and found.end_offset >= end_offset)
 
     async def _cut(self, followed: FollowedPartition, offset: Offset) -> None:
@@ -267,11 +266,15 @@ class LeaderResponses:
             timeout_ms=REQUEST_TIMEOUT_MS,
         )
         found = answer.topics[0].partitions[0]
-        if found.error_code:
-            # A KafkaStorageError would take the log directory of this broker offline, although the disk of the leader has failed.
-            raise RaftlogError(f"it answered with {ErrorCode(found.error_code).name}")
+        _check(found.error_code)
         offset: Offset = found.offset
         return offset
+
+
+def _check(code: int) -> None:
+    """Raise the leader's error, but never as a KafkaStorageError: that would take the log directory of this broker offline."""
+    if code:
+        raise RaftlogError(f"it answered with {ErrorCode(code).name}")
 
 
 def _may_be_lent(partition: Partition, offset: Offset) -> bool:

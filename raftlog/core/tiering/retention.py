@@ -22,7 +22,9 @@ def start_after_deletions(remote: RemotePartition, epochs: EpochCache, *, start_
         return start_offset
     known = epochs.entries()
     ends = [known[0][1]] if known else []  # A replica forgets the epochs before its start.
-    ends += (end for epoch, end in remote.deleted_ends.items() if epochs.epoch_at(end - 1) == epoch)
+    for epoch, deleted_end in remote.deleted_ends.items():
+        if any(epoch == own for own, _ in known):  # After an unclean election, the epoch ends earlier in this log.
+            ends.append(min(deleted_end, epochs.end_offset_for(epoch, local_start_offset)[1]))
     next_start = remote.next_start(start_offset)
     return max(start_offset, min(max(ends, default=start_offset), local_start_offset if next_start is None else next_start, local_start_offset))
 

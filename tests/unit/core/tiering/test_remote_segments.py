@@ -154,3 +154,10 @@ def test_records_never_seem_to_have_waited_less_than_they_have(seed: int) -> Non
         archived = chance.randint(archived, ends[-1]) if chance.random() < 0.02 else archived
         assert waiting.since_ms(archived) <= max(time_ms for time_ms, end in enumerate(ends) if end <= archived)
     assert waiting.since_ms(ends[-1]) == now_ms
+
+
+def test_deletions_of_a_longer_history_move_the_start_after_an_unclean_election() -> None:
+    deleted = segment_of([0] * END, 0, 30)
+    remote = holding(deleted)
+    remote.update(deleted.id, SegmentState.DELETE_STARTED)
+    assert start_after_deletions(remote, epochs_of([0] * 10 + [1] * 5), start_offset=0, local_start_offset=5) == 5
