@@ -255,6 +255,28 @@ async def test_a_copy_and_remote_segments_take_over_from_each_other(scene: Scene
     assert await restored(scene) == scene.written
 
 
+@on_stage(3)
+async def test_a_leader_with_more_on_its_disk_copies_that_before_the_remote_segments_go(scene: Scene) -> None:
+    await scene.create(2, min_insync_replicas=1)
+    await scene.write(6)
+    await scene.until_remote()
+    await scene.configure(local_retention_bytes=-2)
+    await scene.write(6)
+    await scene.move_to(2, 3)
+    await scene.until_uploaded()
+    with mock.patch.object(scene.log(2), "drop_oldest", mock.AsyncMock(return_value=False)):
+        await scene.configure(local_retention_bytes=0)
+        await scene.until_remote(3)
+        await scene.move_to(3, 2)
+        await scene.configure(local_retention_bytes=-2, remote_log_copy_disable="true")
+    await scene.write(1)
+    assert (await until_copied(scene)).start_offset == 12
+    await scene.move_to(2, 3)
+    await scene.configure(remote_storage_enable="false", remote_log_delete_on_disable="true")
+    await scene.until(lambda: not scene.segments())
+    assert await restored(scene) == scene.written[6:]
+
+
 @on_stage()
 async def test_a_new_archive_gets_all_copies_again(scene: Scene) -> None:
     await scene.create(**PLAIN)
@@ -297,6 +319,25 @@ async def test_a_tombstone_that_is_removed_during_an_outage_still_deletes_its_ke
     scene.store.set_fault(None)
     await until_copied(scene)
     assert (await restored(scene))[0] == scene.written[1]
+
+
+@on_stage(3)
+async def test_a_renewal_keeps_tombstones_through_failures_but_not_for_ever(scene: Scene) -> None:
+    await scene.create(2, 3, **COMPACTED)
+    scene.store.set_fault(StoreFault.DOWN, only=lambda method, key: method == "put" and key.startswith(COPIES))
+    await put(scene, b"0", None)
+    await scene.until(lambda: scene.log().keeps_tombstones)
+    scene.store.set_fault(StoreFault.DOWN)
+    await asyncio.sleep(GRACE_S)
+    assert scene.log().keeps_tombstones
+    with mock.patch.object(copying, "RENEWAL_INTERVALS", 5):
+        await scene.until(lambda: not scene.log().keeps_tombstones)
+    await scene.until(lambda: scene.log().keeps_tombstones)
+    await scene.move_to(3, 2)
+    await scene.until(lambda: not scene.log(2).keeps_tombstones)
+    scene.store.set_fault(None)
+    await until_copied(scene)
+    await scene.until(lambda: not scene.log().keeps_tombstones)
 
 
 async def churn(scene: Scene, name: str, chance: random.Random, until_s: float) -> None:
@@ -374,6 +415,38 @@ async def test_schemas_are_archived_at_once_and_before_records(scene: Scene, con
     scene.store.set_fault(None)
     await scene.until(lambda: not status(scene).unarchived_ms)
     assert newest(scene, SCHEMAS).end_offset == 2
+
+
+@on_stage(3, unclean_recovery_timeout_ms=1000, unclean_leader_election_enable="true", min_insync_replicas=1)
+async def test_records_wait_for_the_schemas_of_the_present_leader(scene: Scene) -> None:
+    def schemas_leader() -> int:
+        return scene.cluster.newest.topics[SCHEMAS].partitions[0].leader
+
+    await scene.create(1, **PLAIN)
+    topic = {"name": SCHEMAS, "num_partitions": -1, "replication_factor": -1, "assignments": [{"partition_index": 0, "broker_ids": [2, 3]}]}
+    await scene.ask_anyone(ApiKey.CREATE_TOPICS, {"topics": [topic], "timeout": 5000})
+    await asyncio.sleep(2)
+    await scene.cluster.stop(3)
+    for key in (b"1", b"2"):
+        await put(scene, key, b"lost", SCHEMAS)
+    await scene.until(lambda: (head := newest(scene, SCHEMAS)) and head.end_offset == 2)
+    await scene.cluster.stop(2)
+    scene.store.set_fault(StoreFault.DOWN, only=lambda method, key: method == "put" and key.startswith(COPIES + SCHEMAS))
+    await scene.start(3)
+    await scene.until(lambda: schemas_leader() == 3)
+    await asyncio.sleep(1)
+    scene.forget_leader(SCHEMAS, 0)
+    await put(scene, b"1", b"new", SCHEMAS)
+    await scene.write(1)
+    await asyncio.sleep(GRACE_S)
+    assert not keys(scene)
+    scene.store.set_fault(None)
+    await until_copied(scene)
+    await scene.start(2)
+    await scene.until(lambda: len(scene.cluster.newest.topics[SCHEMAS].partitions[0].isr) == 2)
+    await scene.cluster.stop(3)
+    await scene.write(1)
+    await until_copied(scene)  # Although the next leader has no new schema.
 
 
 @on_stage(archive_interval_ms=300_000)

@@ -96,12 +96,14 @@ class Copies:
                 if self._starts.get(partition) != partition.log.earliest_offset:
                     self._starts[partition], self.has_news = partition.log.earliest_offset, True
                 copy.is_urgent |= archive.is_stopping
+                partition.log.keeps_tombstones = copy.keeps_tombstones
                 copy.led.note_time()
                 self._begin(copy)
             if number % PARTITIONS_PER_SLICE == 0:
                 await asyncio.sleep(0)
         for partition in [each for each in self._copies if each.leading is None]:
             del self._copies[partition]
+            partition.log.keeps_tombstones = False
             self._starts.pop(partition, None)
         for copy in [each for each in self._retries if not each.led.is_current]:
             self._succeeded(copy)
@@ -158,7 +160,6 @@ class Copies:
             if partition.log is log:
                 self._disk_failed(partition, error)
         finally:
-            log.keeps_tombstones = partition.log.keeps_tombstones = False
             self._busy.discard(copy)
             if failure_count:
                 self._retries[copy] = (failure_count, archive.retry_ms(failure_count))

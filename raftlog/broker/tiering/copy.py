@@ -67,6 +67,7 @@ class _Draft:
     purge_count: int | None  # While the log has this count, it has all tombstones and markers that the pieces need. None: unknown.
     renewed_ms: int
     is_renewal: bool = False
+    advanced_ms: int = 0  # The monotonic time of its start, or of its last piece.
     next: _Next | None = None
 
 
@@ -110,11 +111,21 @@ class Copy:
         """True if the next piece is large."""
         return self._draft is not None and self.led.bytes_from(self._draft.end_offset) > SMALL_BYTES
 
+    @property
+    def keeps_tombstones(self) -> bool:
+        """True during a renewal, which might otherwise have to begin again and again. Its failures do not end that, unless they last very long."""
+        draft, archive = self._draft, self._archive
+        if draft is None or not draft.is_renewal:
+            return False
+        return archive.clock.monotonic_ms() - draft.advanced_ms < RENEWAL_INTERVALS * archive.settings.archive_interval_ms
+
     def _is_write_due(self) -> bool:
         led, head, clock = self.led, self.led.head, self._archive.clock
         due_ms = self._archive.settings.archive_interval_ms * DUE_SHARE
         if head is None and self._newest is not None:
             return True
+        if head is not None and led.has_schemas and head.stamp.leader_epoch != led.leading.leader_epoch:
+            return True  # Other uploads wait for a head of this leader.
         if (end_offset := led.copied_end) < led.partition.high_watermark:
             since_ms = led.committed.since_ms(end_offset)
             return self.is_urgent or since_ms is None or not 0 <= clock.wall_ms() - since_ms < due_ms or led.bytes_from(end_offset) >= PIECE_BYTES
@@ -227,7 +238,7 @@ class Copy:
                 )
         elif (piece := head.missing(listing)) is not None:
             logger.warning("copying %s to the archive again: %s is missing or incomplete", led.name, copy_key(led.name, piece.stamp) + LOG)
-        else:
+        elif head.start_offset <= log.log_start_offset:  # A former leader may have had less on its disk.
             self._changes, named = log.segments.changes, set(head.named())
             self._accept(head, needs_sweep=any(stamp not in named for stamp, _ in listing))
 
@@ -256,11 +267,8 @@ class Copy:
         """A first copy gets a head after each piece. A later one gets its head when it is no worse than the former."""
         head, partition = self.led.head, self.led.partition
         needed_end = head.end_offset if head is not None else 0 if self._newest is None else partition.high_watermark
-        return _Draft(pieces=[], end_offset=0, needed_end=needed_end, purge_count=None, renewed_ms=0, is_renewal=True)
-
-    def _start_offset(self) -> Offset:
-        """A new leader may not have heard of its predecessor's last deletion."""
-        return max(self.led.partition.log.log_start_offset, 0 if self.led.head is None else self.led.head.start_offset)
+        now_ms = self._archive.clock.monotonic_ms()
+        return _Draft(pieces=[], end_offset=0, needed_end=needed_end, purge_count=None, renewed_ms=0, is_renewal=True, advanced_ms=now_ms)
 
     def _stamp(self) -> Stamp:
         self._counter = max(self._counter + 1, self._archive.clock.wall_ms())  # A write of a process that has died may still arrive.
@@ -273,7 +281,7 @@ class Copy:
         def is_valid() -> bool:
             return led.is_current and led.partition.log is log and not log.segments.is_abandoned
 
-        log.keeps_tombstones = draft.is_renewal  # Otherwise a long renewal might have to begin again and again.
+        log.keeps_tombstones = self.keeps_tombstones
         if draft.next is None:
             size_bytes_max = SMALL_BYTES if not may_be_large else COMPACTED_BYTES if log.config.compacts else PIECE_BYTES
             draft.next = await self._read(draft, size_bytes_max, is_valid)
@@ -287,6 +295,7 @@ class Copy:
             await self._archive.put_segment(copy_key(led.name, stamp), led.name, found, content_of(log, found, is_valid=is_valid))
             draft.pieces.append(Piece(stamp, found.segment.start_offset, found.segment.end_offset, found.segment.size_bytes))
         draft.end_offset, draft.needed_end, draft.purge_count, draft.next = end_offset, needed_end, purge_count, None
+        draft.advanced_ms = self._archive.clock.monotonic_ms()
         if end_offset < needed_end:
             return end_offset < led.partition.high_watermark
         if is_valid():
@@ -297,8 +306,8 @@ class Copy:
     async def _read(self, draft: _Draft, size_bytes_max: int, is_valid: Callable[[], bool]) -> _Next | None:
         """Read the next range of a draft. Return None if it does not fit the earlier pieces."""
         archive, led, partition, log = self._archive, self.led, self.led.partition, self.led.partition.log
-        if draft.end_offset <= self._start_offset() or not draft.pieces:
-            draft.pieces, draft.end_offset, draft.purge_count = [], self._start_offset(), log.purge_count
+        if draft.end_offset <= log.log_start_offset or not draft.pieces:
+            draft.pieces, draft.end_offset, draft.purge_count = [], log.log_start_offset, log.purge_count
             draft.renewed_ms, self._changes = archive.clock.wall_ms(), log.segments.changes
         led.note_time()
         start_offset, changes, purge_count = draft.end_offset, log.segments.changes, log.purge_count
@@ -326,7 +335,7 @@ class Copy:
         return _Next(self._stamp(), found, end_offset, needed_end, purge_count if is_untouched else draft.purge_count, is_cut)
 
     async def _write_head(self, draft: _Draft) -> None:
-        archive, led, start_offset = self._archive, self.led, min(self._start_offset(), draft.end_offset)
+        archive, led, start_offset = self._archive, self.led, min(self.led.partition.log.log_start_offset, draft.end_offset)
         head = Head(
             stamp=self._stamp(),
             start_offset=start_offset,
@@ -340,7 +349,6 @@ class Copy:
         )
         await archive.put_checked(copy_key(led.name, head.stamp) + HEAD, head.encode())
         self._draft, self._purge_count = None, draft.purge_count
-        led.partition.log.keeps_tombstones = False
         self._accept(head, needs_sweep=True)
 
     async def _delete_needless(self) -> None:

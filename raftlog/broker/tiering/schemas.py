@@ -55,6 +55,7 @@ class SchemasFirst:
         return None
 
     async def _wait_for(self, topic: Topic, index: int, end_offset: Offset) -> None:
+        """Only a head of the present leader counts. An earlier one may have other schemas at the same offsets."""
         archive, name = self._archive, RemoteName(topic.name, topic.topic_id, index)
         basis = (archive.claim.generation, topic.partitions[index].leader_epoch)
         if not end_offset or (name in self._seen and self._seen[name][:2] == basis and self._seen[name][2] >= end_offset):
@@ -62,7 +63,7 @@ class SchemasFirst:
         deadline_ms, pause_ms = archive.clock.monotonic_ms() + WAIT_MS_MAX, PAUSE_MS_MIN
         while True:
             head = await read_head(archive.store, name, await list_copy(archive.store, name), notice=logger.debug)
-            if head is not None and head.end_offset >= end_offset:
+            if head is not None and head.stamp[:2] == basis and head.end_offset >= end_offset:
                 self._seen[name] = (*basis, head.end_offset)
                 return
             if archive.clock.monotonic_ms() >= deadline_ms:
