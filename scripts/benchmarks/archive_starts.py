@@ -14,9 +14,9 @@ from benchmarks.archive_clusters import SEGMENT_BYTES, Plan
 from benchmarks.client import admin_of
 from benchmarks.measures import MEBIBYTE
 from benchmarks.shared import pids_of
-from raftlog.broker.tiering.metadata_topic import SNAPSHOT_FILE
 from raftlog.client.errors import ClientError
 from raftlog.core.tiering import records
+from raftlog.core.tiering.catalog import SNAPSHOT_FILE, SNAPSHOT_KEY
 from raftlog.core.tiering.segments import RemoteName, RemoteSegment, SegmentState
 from raftlog.ids import REMOTE_METADATA_TOPIC, parse_uuid
 from raftlog.local.node_files import DATA_DIRECTORY

@@ -7,8 +7,9 @@ from unittest import mock
 
 import pytest
 
-from raftlog.broker.tiering.metadata_topic import SNAPSHOT_FILE, MetadataTopic
-from raftlog.core.tiering.catalog import Catalog, Position
+from raftlog.broker.tiering import snapshots
+from raftlog.broker.tiering.metadata_topic import MetadataTopic
+from raftlog.core.tiering.catalog import SNAPSHOT_FILE, SNAPSHOT_KEY, Catalog, Position
 from raftlog.core.tiering.segments import RemoteSegment
 from raftlog.errors import ErrorCode
 from raftlog.slices import at_once
@@ -218,6 +219,49 @@ async def test_a_start_reads_only_what_a_valid_snapshot_lacks(scene: Scene, snap
         await scene.start(1)
         assert await scene.read() == scene.written
     assert replay.call_count == {"current": 0, "stale": count - stale_count}.get(snapshot, count)
+
+
+@pytest.mark.parametrize("snapshot", ["valid", "missing", "torn", "foreign", "ahead", "of a copy", "of more partitions", "hanging"])
+@on_stage(2)
+async def test_a_broker_without_a_snapshot_begins_with_a_valid_one_from_the_archive(scene: Scene, snapshot: str) -> None:
+    with mock.patch.object(snapshots, "RECORDS_MIN", 1):
+        await scene.create(1)
+        await scene.write(12)
+        await scene.until_remote()
+        catalog = await scene.tiering(1).archive.topic.sync()
+        await scene.until(lambda: scene.store.objects.get(SNAPSHOT_KEY) == at_once(catalog.to_snapshot()))
+    await scene.write(3)
+    await scene.until_remote()
+    await scene.cluster.stop(2)
+    scene.cluster.disks[2].remove(f"/node-2/{SNAPSHOT_FILE}")
+    shared = at_once(Catalog.from_snapshot(scene.store.objects[SNAPSHOT_KEY]))
+    (position,) = shared.positions.values()
+    if snapshot != "valid":
+        shared.partitions.clear()
+    if snapshot == "foreign":
+        shared.topic_id = scene.cluster.newest.topics[TOPIC].topic_id
+    wrong = {
+        "ahead": {0: position._replace(offset=1000)},
+        "of a copy": {0: position._replace(crc=position.crc ^ 1)},
+        "of more partitions": {1: position},
+    }
+    shared.positions |= wrong.get(snapshot, {})
+    scene.store.objects[SNAPSHOT_KEY] = at_once(shared.to_snapshot())[: -9 if snapshot == "torn" else None]
+    if snapshot == "missing":
+        del scene.store.objects[SNAPSHOT_KEY]
+
+    async def get(right, self, key, **where):
+        return await (asyncio.Future() if snapshot == "hanging" and key == SNAPSHOT_KEY else right(self, key, **where))
+
+    with (
+        around(type(scene.tiering(1).archive.store), "get", get),
+        mock.patch.object(snapshots, "_is_many", lambda count, own: count > 0 and not own.positions),
+        mock.patch.object(Catalog, "replay", autospec=True, side_effect=Catalog.replay) as replay,
+    ):
+        await scene.start(2)
+        found = await scene.tiering(2).archive.topic.sync()
+    assert at_once(found.to_snapshot()) == at_once(catalog.to_snapshot())
+    assert replay.call_count == catalog.record_count - position.offset * (snapshot == "valid") > 0
 
 
 @on_stage()

@@ -24,7 +24,7 @@ from raftlog.core.metadata.image import MetadataDelta, MetadataImage
 from raftlog.core.tiering.envelope import NewerFormat
 from raftlog.core.tiering.owners import ALL_BROKERS
 from raftlog.core.tiering.state import Head, Stamp, State, carried_settings, encode_state, is_archived, state_key
-from raftlog.errors import ObjectDamaged, StoreError
+from raftlog.errors import ObjectDamaged, StorageError, StoreError
 from raftlog.slices import in_slices
 from raftlog.storage.archived_cluster import read_state, state_keys
 
@@ -70,6 +70,18 @@ class Keeper:
             background.spawn(lasting(self._renewals.run, "renewing the claim of the archive"))
             background.spawn(lasting(self._run, WRITING))
             background.spawn(lasting(self._deleted.run, "looking after deleted topics in the archive"))
+            background.spawn(lasting(self._share_snapshots, "copying the snapshot of the remote segments to the archive"))
+
+    async def _share_snapshots(self) -> None:
+        archive, failure_count = self._archive, 0
+        while True:
+            try:
+                if self.is_active:
+                    await archive.topic.snapshots.share()
+                failure_count = 0
+            except (StoreError, StorageError):  # No restore needs it, and other work reports a failed store or disk.
+                failure_count += 1
+            await asyncio.sleep(max(archive.look_ms, archive.retry_ms(failure_count) - archive.clock.monotonic_ms()) / 1000)
 
     def _apply_metadata(self, image: MetadataImage, delta: MetadataDelta) -> None:
         before, self._seen = self._seen, image

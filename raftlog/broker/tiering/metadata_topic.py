@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import defaultdict
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Sequence
 from typing import Any, Final
 
 from raftlog.background import OccasionalWork
@@ -16,22 +16,20 @@ from raftlog.broker.cluster.auto_topics import AutoTopics
 from raftlog.broker.cluster.broker_channels import BrokerChannels
 from raftlog.broker.cluster.metadata import MetadataFollower
 from raftlog.broker.replication.reads import EARLIEST_TIMESTAMP_MS, LATEST_TIMESTAMP_MS
+from raftlog.broker.tiering.snapshots import Snapshots
 from raftlog.core.metadata.entities import Topic
 from raftlog.core.tiering import records
 from raftlog.core.tiering.catalog import Catalog, Position
 from raftlog.core.tiering.segments import RemoteName
-from raftlog.environment import Buffer, Environment
-from raftlog.errors import ErrorCode, RaftlogError, StorageError, StoreError, error_for
+from raftlog.environment import Clock
+from raftlog.errors import ErrorCode, RaftlogError, StoreError, error_for
 from raftlog.ids import NO_NODE, REMOTE_METADATA_TOPIC, LeaderEpoch, NodeId, Offset
 from raftlog.protocol.apis import ApiKey
-from raftlog.protocol.batches import Record, decode_batch, encode_batch, iterate_batches
+from raftlog.protocol.batches import Record, encode_batch, iterate_headers
 from raftlog.slices import in_slices
 
-SNAPSHOT_FILE: Final = "raftlog-remote-segments"  # In the first log directory that is online.
-SNAPSHOT_AFTER_RECORDS: Final = 2000  # A start replays at most so many, or a tenth of the number of segments.
 REQUEST_TIMEOUT_MS: Final = 10_000
 FETCH_BYTES: Final = 2**20
-RECORDS_PER_SLICE: Final = 30  # About a millisecond.
 
 logger = logging.getLogger(__name__)
 
@@ -39,17 +37,14 @@ logger = logging.getLogger(__name__)
 class MetadataTopic:
     """`catalog` may be out of date until `sync` has returned, and is replaced if the topic has lost records."""
 
-    def __init__(
-        self, environment: Environment, channels: BrokerChannels, metadata: MetadataFollower, auto_topics: AutoTopics, directory: Callable[[], str]
-    ) -> None:
+    def __init__(self, clock: Clock, channels: BrokerChannels, metadata: MetadataFollower, auto_topics: AutoTopics, snapshots: Snapshots) -> None:
         self.catalog = Catalog()
-        self._environment = environment
+        self.snapshots = snapshots
+        self._clock = clock
         self._channels = channels
         self._metadata = metadata
         self._auto_topics = auto_topics
-        self._directory = directory
-        self._is_snapshot_read = False
-        self._unsaved_count = 0
+        self._is_snapshot_read = self._is_archive_asked = False
         self._compared: dict[int, LeaderEpoch] = {}  # The leaders that are known to have the records of the catalog.
         self._next: asyncio.Future[str | None] | None = None  # The sync that has not begun yet. Its result is its error.
         self._reading = OccasionalWork(self._serve_syncs, f"reading {REMOTE_METADATA_TOPIC}")
@@ -78,7 +73,7 @@ class MetadataTopic:
 
     async def append(self, name: RemoteName, news: Sequence[records.RemoteRecord]) -> Catalog:
         """Commit records about one partition, and return the catalog with them. Raises StoreError; then they may still be committed."""
-        now_ms = self._environment.clock.wall_ms()
+        now_ms = self._clock.wall_ms()
         batch = encode_batch([Record(number, now_ms, None, records.encode(record)) for number, record in enumerate(news)])
         try:
             topic = await self._topic()
@@ -102,21 +97,26 @@ class MetadataTopic:
 
     async def _read_all(self) -> None:
         if not self._is_snapshot_read:
-            await self._read_snapshot()
+            self.catalog = await self.snapshots.load()
             self._is_snapshot_read = True
         topic = await self._topic()
         if topic.topic_id != self.catalog.topic_id:
             self._begin_again(topic)
         ends = await self.offsets(topic, list(topic.partitions), LATEST_TIMESTAMP_MS)
+        if not self._is_archive_asked:
+            found = await self.snapshots.download(self.catalog, record_count=sum(ends.values()))
+            if found is not None and all([await self._has_batch(topic, *each) for each in found.positions.items()]):
+                self.catalog = found
+            self._is_archive_asked = True
         while not all([await self._read(topic, index, end_offset) for index, end_offset in ends.items()]):
             self._begin_again(topic)
-        if self._unsaved_count >= max(SNAPSHOT_AFTER_RECORDS, sum(len(each.finished) for each in self.catalog.partitions.values()) // 10):
-            await self._write_snapshot()
+        if self.snapshots.is_due(self.catalog):
+            await self.snapshots.save(self.catalog)
 
     def _begin_again(self, topic: Topic) -> None:
         if self.catalog.positions:
             logger.warning("%s no longer has the records that this broker has read: reading it again", REMOTE_METADATA_TOPIC)
-        self.catalog, self._compared = Catalog(topic.topic_id), {}
+        self.catalog, self._compared, self.snapshots.saved_count = Catalog(topic.topic_id), {}, 0
 
     async def offsets(self, topic: Topic, indexes: Sequence[int], timestamp_ms: int) -> dict[int, Offset]:
         """Ask the leaders of any topic. A new one refuses to name the end until its high watermark has all that its predecessor committed."""
@@ -131,15 +131,30 @@ class MetadataTopic:
                 offsets[found.partition_index] = _check(found).offset
         return offsets
 
+    async def _fetch(self, topic: Topic, index: int, position: Position, *, size_bytes_max: int = FETCH_BYTES) -> Any:
+        item = {"partition": index, "current_leader_epoch": topic.partitions[index].leader_epoch, "partition_max_bytes": size_bytes_max}
+        item |= {"fetch_offset": position.offset, "last_fetched_epoch": position.epoch}
+        fields = {"replica_id": NO_NODE, "max_wait": 0, "min_bytes": 0, "max_bytes": size_bytes_max, "isolation_level": 0}
+        topics = [{"topic": topic.name, "topic_id": topic.topic_id, "partitions": [item]}]
+        return _check(await self._request(_leader(topic, index), ApiKey.FETCH, {**fields, "topics": topics})).responses[0].partitions[0]
+
+    async def _has_batch(self, topic: Topic, index: int, position: Position) -> bool:
+        """Return True if a partition has the last batch of a position. A copy of this cluster has the same epochs, but other batches."""
+        if index not in topic.partitions:
+            return False
+        found = await self._fetch(topic, index, Position(position.offset - 1), size_bytes_max=1)
+        batches = b"" if found.error_code == ErrorCode.offset_out_of_range else _check(found).records or b""
+        return any((header.leader_epoch, header.crc) == (position.epoch, position.crc) for _, header in iterate_headers(batches))
+
     async def _read(self, topic: Topic, index: int, end_offset: Offset) -> bool:
         """Read a partition up to `end_offset`. Return False if it lacks records that the catalog was made from."""
         leader_epoch = topic.partitions[index].leader_epoch
+
+        def ignored(offset: Offset, error: ValueError) -> None:
+            logger.warning("ignoring the record at offset %d of %s-%d: %s", offset, REMOTE_METADATA_TOPIC, index, error)
+
         while (position := self.catalog.positions.get(index, Position())).offset < end_offset or self._compared.get(index) != leader_epoch:
-            item = {"partition": index, "current_leader_epoch": leader_epoch, "partition_max_bytes": FETCH_BYTES}
-            item |= {"fetch_offset": position.offset, "last_fetched_epoch": position.epoch}
-            fields = {"replica_id": NO_NODE, "max_wait": 0, "min_bytes": 0, "max_bytes": FETCH_BYTES, "isolation_level": 0}
-            topics = [{"topic": topic.name, "topic_id": topic.topic_id, "partitions": [item]}]
-            found = _check(await self._request(_leader(topic, index), ApiKey.FETCH, {**fields, "topics": topics})).responses[0].partitions[0]
+            found = await self._fetch(topic, index, position)
             if found.error_code == ErrorCode.offset_out_of_range:
                 start_offset = (await self.offsets(topic, [index], EARLIEST_TIMESTAMP_MS))[index]
                 if start_offset <= position.offset:
@@ -150,48 +165,8 @@ class MetadataTopic:
             if not found.records and position.offset < end_offset:
                 raise StoreError(f"partition {index} ends before offset {end_offset}")
             self._compared[index] = leader_epoch
-            await in_slices(self._replay(index, found.records or b""))
+            await in_slices(self.catalog.read(index, found.records or b"", ignored=ignored))
         return True
-
-    def _replay(self, index: int, batches: Buffer) -> Generator[None]:
-        """The position moves with each record, so that a stop may come at any time."""
-        catalog = self.catalog
-        for header, batch in iterate_batches(batches):
-            for record in () if header.is_control else decode_batch(batch):
-                if record.offset >= catalog.positions.get(index, Position()).offset and record.value is not None:
-                    try:
-                        catalog.replay(records.decode(record.value))
-                    except ValueError as error:
-                        logger.warning("ignoring the record at offset %d of %s-%d: %s", record.offset, REMOTE_METADATA_TOPIC, index, error)
-                    catalog.positions[index] = Position(record.offset + 1, header.leader_epoch)
-                    self._unsaved_count += 1
-                    if self._unsaved_count % RECORDS_PER_SLICE == 0:
-                        yield
-            catalog.positions[index] = Position(header.end_offset, header.leader_epoch)
-
-    # --- The snapshot ---
-
-    async def _read_snapshot(self) -> None:
-        files, path = self._environment.files, f"{self._directory()}/{SNAPSHOT_FILE}"
-        try:
-            if not files.exists(path):
-                return
-            file = files.open(path)
-            try:
-                content = await file.read_at_cold(0, file.size())
-            finally:
-                file.close()
-            self.catalog = await in_slices(Catalog.from_snapshot(content))
-        except (StorageError, ValueError) as error:
-            logger.warning("reading all of %s, because %s can't be used: %s", REMOTE_METADATA_TOPIC, path, error)
-
-    async def _write_snapshot(self) -> None:
-        content = await in_slices(self.catalog.to_snapshot())
-        self._unsaved_count = 0
-        try:
-            await self._environment.files.replace_later(f"{self._directory()}/{SNAPSHOT_FILE}", content)
-        except StorageError as error:
-            logger.warning("the next start reads more of %s: %s", REMOTE_METADATA_TOPIC, error)
 
     async def close(self) -> None:
         """Close the connections, and save the catalog. Nothing else may use it any more."""
@@ -200,8 +175,8 @@ class MetadataTopic:
         if self._next is None:
             self._next = asyncio.get_running_loop().create_future()
         self._next.set_result("this broker is stopping")
-        if self._unsaved_count:
-            await self._write_snapshot()
+        if self.catalog.record_count != self.snapshots.saved_count:
+            await self.snapshots.save(self.catalog)
 
 
 def _leader(topic: Topic, index: int) -> NodeId:

@@ -29,6 +29,7 @@ from raftlog.broker.tiering.remote_files import RemoteFiles
 from raftlog.broker.tiering.remote_logs import ArchivedLogs
 from raftlog.broker.tiering.removals import Removals
 from raftlog.broker.tiering.schemas import SchemasFirst
+from raftlog.broker.tiering.snapshots import Snapshots
 from raftlog.broker.tiering.status import status_of
 from raftlog.broker.tiering.tier import Tier, remote_name
 from raftlog.broker.tiering.uploads import Uploads
@@ -67,8 +68,9 @@ class Tiering:
         """Raises ConfigError if the store can't be opened with these settings."""
         store = open_store(settings) if environment.store is None else environment.store(settings.archive_url)
         self.channels = BrokerChannels(environment, settings, metadata, client_id=f"raftlog-archive-{settings.node_id}")
-        topic = MetadataTopic(environment, self.channels, metadata, auto_topics, lambda: (logs.online or logs.directories)[0].path)
         claim = Claim(store, cluster_id, clock=environment.clock, settings=settings, metadata=metadata, is_cut_off=lambda: replicas.is_cut_off)
+        snapshots = Snapshots(environment.files, store, claim, lambda: (logs.online or logs.directories)[0].path)
+        topic = MetadataTopic(environment.clock, self.channels, metadata, auto_topics, snapshots)
         self.archive = Archive(environment, settings, store, claim, topic)
         self.files = RemoteFiles(self.archive)
         self._tiers: dict[Partition, Tier] = {}

@@ -1,33 +1,40 @@
 """All remote segments of a cluster, as the records of `__remote_log_metadata` describe them.
 
-A broker keeps a snapshot of the catalog, so that a start reads only the newer records. The snapshot is a cache: it is dropped if it is
-damaged, or if the topic does not have the records that it was made from. Its format is a version byte, chunks of MessagePack that each
-follow their length, and a CRC-32 of all that.
+Each broker and the archive have a snapshot of the catalog, so that a start reads only the newer records. A snapshot is a cache: it is
+dropped if it is damaged, or if the topic does not have the records that it was made from. Its format is a version byte, chunks of
+MessagePack that each follow their length, and a CRC-32 of all that.
 """
 
 from __future__ import annotations
 
 import struct
-from collections.abc import Generator
+from collections.abc import Callable, Generator, Iterator
+from itertools import chain
 from typing import Final, NamedTuple
 from zlib import crc32
 
 import msgspec
 
-from raftlog.core.tiering.records import RemoteRecord, SegmentAdded, SegmentUpdated
+from raftlog.core.tiering.records import RemoteRecord, SegmentAdded, SegmentUpdated, decode
 from raftlog.core.tiering.segments import RemoteName, RemotePartition, RemoteSegment, SegmentState
+from raftlog.environment import Buffer
 from raftlog.ids import NO_LEADER_EPOCH, NO_UUID, LeaderEpoch, Offset, TopicId
+from raftlog.protocol.batches import iterate_batches, iterate_records
 
+SNAPSHOT_FILE: Final = "raftlog-remote-segments"  # In the first log directory that is online.
+SNAPSHOT_KEY: Final = "raftlog/remote-segments"  # In the archive.
 SNAPSHOT_VERSION: Final = 1
 SEGMENTS_PER_CHUNK: Final = 500  # Each takes about a millisecond to add.
+RECORDS_PER_SLICE: Final = 30  # About a millisecond.
 _UINT32: Final = struct.Struct(">I")
 
 
 class Position(NamedTuple):
-    """How far a partition of the topic was read, and the leader epoch of the last record."""
+    """How far a partition of the topic was read, and the leader epoch and the CRC of the last record's batch."""
 
     offset: Offset = 0
     epoch: LeaderEpoch = NO_LEADER_EPOCH
+    crc: int = 0
 
 
 class _Head(msgspec.Struct, array_like=True):
@@ -54,6 +61,25 @@ class Catalog:
         """Return the segments of a partition. An empty result may not get later ones."""
         return self.partitions.get(name) or RemotePartition(name)
 
+    @property
+    def record_count(self) -> int:
+        """The number of records that were read."""
+        return sum(position.offset for position in self.positions.values())
+
+    def read(self, index: int, batches: Buffer, *, ignored: Callable[[Offset, ValueError], None]) -> Generator[None]:
+        """Replay the new records of a partition of the topic. Works in slices, and may be stopped after each. Raises CorruptMessage."""
+        for header, batch in iterate_batches(batches):
+            for record in () if header.is_control else iterate_records(batch):
+                if record.offset >= self.positions.get(index, Position()).offset and record.value is not None:
+                    try:
+                        self.replay(decode(record.value))
+                    except ValueError as error:
+                        ignored(record.offset, error)
+                    self.positions[index] = Position(record.offset + 1, header.leader_epoch, header.crc)
+                    if (record.offset + 1) % RECORDS_PER_SLICE == 0:
+                        yield
+            self.positions[index] = Position(header.end_offset, header.leader_epoch, header.crc)
+
     def replay(self, record: RemoteRecord) -> None:
         """Apply a committed record. Raises ValueError if it makes no sense."""
         if isinstance(record, SegmentAdded):
@@ -70,17 +96,22 @@ class Catalog:
 
     def to_snapshot(self) -> Generator[None, None, bytes]:
         """Return the content of a snapshot. Works in slices, between which nothing may be replayed."""
-        content = bytearray((SNAPSHOT_VERSION,))
-        _write(content, _Head(self.topic_id, self.positions))
+        parts, crc = [], 0
+        for part in chain([bytes((SNAPSHOT_VERSION,))], map(_encode, self._items())):
+            parts.append(part)
+            crc = crc32(part, crc)
+            yield
+        return b"".join((*parts, _UINT32.pack(crc)))
+
+    def _items(self) -> Iterator[_Head | _Chunk]:
+        yield _Head(self.topic_id, self.positions)
         for name, partition in self.partitions.items():
-            _write(content, _Chunk(name, [], list(partition.unfinished.values()), partition.deleted_ends))
-            for start in range(0, len(partition.finished), SEGMENTS_PER_CHUNK):
-                _write(content, _Chunk(name, partition.finished[start : start + SEGMENTS_PER_CHUNK]))
-                yield
-        return bytes(content + _UINT32.pack(crc32(content)))
+            yield _Chunk(name, partition.finished[:SEGMENTS_PER_CHUNK], list(partition.unfinished.values()), partition.deleted_ends)
+            for start in range(SEGMENTS_PER_CHUNK, len(partition.finished), SEGMENTS_PER_CHUNK):
+                yield _Chunk(name, partition.finished[start : start + SEGMENTS_PER_CHUNK])
 
     @classmethod
-    def from_snapshot(cls, content: bytes) -> Generator[None, None, Catalog]:
+    def from_snapshot(cls, content: Buffer) -> Generator[None, None, Catalog]:
         """Works in slices. Raises ValueError if the snapshot is damaged or has another version."""
         view = memoryview(content)[: -_UINT32.size]
         if len(view) <= _UINT32.size or view[0] != SNAPSHOT_VERSION or content[len(view) :] != _UINT32.pack(crc32(view)):
@@ -100,9 +131,9 @@ class Catalog:
         return catalog
 
 
-def _write(content: bytearray, item: _Head | _Chunk) -> None:
+def _encode(item: _Head | _Chunk) -> bytes:
     encoded = msgspec.msgpack.encode(item)
-    content += _UINT32.pack(len(encoded)) + encoded
+    return _UINT32.pack(len(encoded)) + encoded
 
 
 def _read(view: memoryview, position: int) -> tuple[memoryview, int]:
