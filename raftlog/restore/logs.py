@@ -8,15 +8,17 @@ from collections.abc import Mapping, Sequence
 from raftlog.client.progress import OnProgress
 from raftlog.config.node import Settings
 from raftlog.config.topic import TopicConfig
+from raftlog.core.tiering.catalog import SNAPSHOT_FILE, Catalog
 from raftlog.environment import Environment, SystemClock
 from raftlog.errors import StorageError
-from raftlog.ids import METADATA_TOPIC, LeaderEpoch, NodeId, TopicName, TopicPartition
+from raftlog.ids import METADATA_TOPIC, REMOTE_METADATA_TOPIC, LeaderEpoch, NodeId, TopicName, TopicPartition
 from raftlog.network.listener import OsNetwork
 from raftlog.protocol.batches import EPOCH_END, parse_header, patch
 from raftlog.restore.metadata import NewTopic
 from raftlog.restore.partitions import RestoredPartition
 from raftlog.restore.plan import NewLog
 from raftlog.restore.survey import PARTITIONS_AT_ONCE, for_each
+from raftlog.slices import at_once
 from raftlog.storage import checkpoints
 from raftlog.storage.files import OsFiles
 from raftlog.storage.log import Log
@@ -41,6 +43,7 @@ async def write_logs(
     """Return when all is on disk. Appended batches get `leader_epoch`. Raises StorageError, KafkaStorageError, OSError."""
     managers = {settings.node_id: LogManager(environment, settings) for settings in nodes}
     configs = {name: TopicConfig.resolve(nodes[0], topic.configs) for name, topic in topics.items()}
+    catalog = Catalog(topics[REMOTE_METADATA_TOPIC].topic_id)  # Its snapshot saves each broker reading that topic.
 
     async def write(new: NewLog) -> None:
         name = TopicPartition(new.name.topic, new.name.partition)
@@ -51,6 +54,8 @@ async def write_logs(
             numbered = patch(parse_header(batch).length, base_offset=replicas[0].log_end_offset, leader_epoch=leader_epoch) + batch[EPOCH_END:]
             for log in replicas:
                 log.append_as_follower(numbered)
+            if name.topic == REMOTE_METADATA_TOPIC:
+                at_once(catalog.read(name.partition, numbered, ignored=lambda *_: None))
 
     try:
         for node_id, manager in managers.items():
@@ -63,7 +68,9 @@ async def write_logs(
         for manager in managers.values():
             manager.abandon()
         raise
+    snapshot = at_once(catalog.to_snapshot())
     for settings in nodes:
+        environment.files.replace(f"{settings.log_dirs[0]}/{SNAPSHOT_FILE}", snapshot)
         for path in settings.log_dirs:
             if not environment.files.exists(f"{path}/{checkpoints.CLEAN_SHUTDOWN}"):
                 raise StorageError(f"the logs in {path} could not be written to the disk")

@@ -20,12 +20,16 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 from raftlog import Admin
 from raftlog.client.errors import ClientError
 from raftlog.core.metadata import records as r
+from raftlog.core.tiering.catalog import SNAPSHOT_FILE, Catalog
 from raftlog.errors import StoreError
+from raftlog.ids import REMOTE_METADATA_TOPIC
 from raftlog.local.node_files import read_properties
 from raftlog.local.ports import free_ports
 from raftlog.local.processes import raftlog_command, start_process, stop_processes
 from raftlog.local.restore import RestoreOptions, restore_cluster
+from raftlog.protocol.batches import iterate_headers
 from raftlog.quorum.disk.snapshots import read_bootstrap_checkpoint
+from raftlog.slices import at_once
 from raftlog.storage.files import OsFiles
 from raftlog.testing import Cluster
 from tests.in_process import run_here
@@ -135,6 +139,10 @@ def test_a_larger_cluster_has_all_and_can_be_restored_again(archive: Path, tmp_p
     assert (report["losses"], report["moved_back"], report["counts"]["groups"]) == ([], [], 1)
     assert "configs of single brokers are dropped: log.cleaner.backoff.ms" in report["notices"]
     assert not any(path.stat().st_size for path in (tmp_path / "new").glob("node-*/data/orders-0/*.log"))
+    catalogs = [at_once(Catalog.from_snapshot(path.read_bytes())) for path in (tmp_path / "new").glob(f"node-*/data/{SNAPSHOT_FILE}")]
+    (segment, *_) = (tmp_path / "new").glob(f"node-*/data/{REMOTE_METADATA_TOPIC}-0/*.log")
+    *_, (_, last) = iterate_headers(segment.read_bytes())
+    assert [catalog.positions for catalog in catalogs] == [{0: (last.end_offset, last.leader_epoch, last.crc)}] * 3
     with in_kit(tmp_path / "new") as cluster, Admin(cluster.bootstrap_servers, timeout_s=WAIT_S) as admin:
         servers = cluster.bootstrap_servers
         send(servers, "orders", [b"new"], **{"transactional.id": "first"}).commit_transaction(WAIT_S)
