@@ -150,7 +150,7 @@ class _Restorer:
         for name, level in survey.state.image.features.items():
             check_level(r.FeatureLevelRecord(name=name, feature_level=level))
         _numbers(survey, generation)
-        return survey, make_plan(survey, remote_metadata, now_ms=self._environment.clock.wall_ms())
+        return survey, make_plan(survey, remote_metadata, generation=generation, now_ms=self._environment.clock.wall_ms())
 
     def _take_over(self, cluster_id: str, first_seen: Link, confirm: Callable[[str], object]) -> Link:
         environment, owner = self._environment, self._run(read_owner(self._store)) or first_seen

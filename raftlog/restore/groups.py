@@ -1,7 +1,7 @@
 """PURE. The groups of a restored cluster: fresh logs of `__consumer_offsets` and `__share_group_state`, made from their copies.
 
-Groups keep their type, their epochs and their offsets, and lose their members. No offset is past the end of its restored partition:
-the group would skip the records that are written there next.
+Groups keep their type, their epochs and their offsets, and lose their members. Each offset lies within its restored partition.
+Past the end, the group would skip the records that are written there next. Below the start, or without an offset, clients jump to the end.
 """
 
 from __future__ import annotations
@@ -35,21 +35,23 @@ BATCH_BYTES: Final = 64 * 1024  # A batch is closed at this size.
 
 Copy: TypeAlias = Iterable[bytes]  # Whole batches in the order of the log. It may be read several times.
 _Key: TypeAlias = tuple[type, Key]  # Keys are tuples, so those of different kinds can be equal.
+_Reason: TypeAlias = Literal["start", "end", "recreated", "transaction"]
 
 
 @dataclass(frozen=True, slots=True, order=True)
-class MovedBack:
-    """A group that continues at `offset` and not at `former_offset`. If `offset` is None, it has no offset on the partition.
+class MovedGroup:
+    """A group that continues at `offset` and not at `former_offset`.
 
-    The reason is "end" if the partition ends there, and "transaction" if the records that it wrote together with its offset may be lost.
+    The reason is "start" or "end" if its offset lay outside the partition, "recreated" if it may belong to a deleted topic of the same name,
+    and "transaction" if the records that it wrote together with its offset may be lost.
     """
 
     group: GroupId
     topic: TopicName
     partition: int
     former_offset: Offset
-    offset: Offset | None
-    reason: Literal["end", "transaction"]
+    offset: Offset
+    reason: _Reason
 
 
 class RestoredGroups(NamedTuple):
@@ -58,30 +60,36 @@ class RestoredGroups(NamedTuple):
     offsets: list[list[bytes]]
     share_states: list[list[bytes]]
     group_count: int
-    moved_back: list[MovedBack]
+    moved_groups: list[MovedGroup]
     rewinds: Mapping[ProducerId, Rewind]  # Those that could be applied.
 
 
 def restore_groups(
-    offsets: Sequence[Copy], share_states: Sequence[Copy], ends: Mapping[RemoteName, Offset], rewinds: Mapping[ProducerId, Rewind], *, now_ms: int
+    offsets: Sequence[Copy],
+    share_states: Sequence[Copy],
+    logs: Mapping[RemoteName, range],
+    rewinds: Mapping[ProducerId, Rewind],
+    *,
+    deleted_ms: Mapping[tuple[TopicName, int], int] = {},
+    now_ms: int,
 ) -> RestoredGroups:
-    """Take one copy for each partition of the two topics, and the ends of the restored partitions. Raises CorruptMessage, InvalidRecord."""
+    """Take one copy for each partition of the two topics, and the offsets of the restored partitions. Raises CorruptMessage, InvalidRecord.
+
+    `deleted_ms` has the deletions that a copy of `offsets` may not know of, by the topic's name and the number of that copy.
+    """
     archived = {key: value for copy in offsets for key, value in _newest(copy).items()}
     kept, rewinds = _rewound(offsets, archived, rewinds)
-    by_name = {(name.topic, name.partition): end_offset for name, end_offset in ends.items()}
+    by_name = {(name.topic, name.partition): log for name, log in logs.items()}
+    ends = {name: log.stop for name, log in logs.items()}
     values: dict[_Key, Struct] = {}
-    moved: list[MovedBack] = []
+    moved: list[MovedGroup] = []
     for (kind, key), value in archived.items():
         if isinstance(key, OffsetKey) and isinstance(value, OffsetValue):
-            if (end_offset := by_name.get((key.topic, key.partition))) is None:
+            if (log := by_name.get((key.topic, key.partition))) is None:
                 continue
-            earlier = kept.get((kind, key))
-            restored = _offset(earlier, end_offset, now_ms=now_ms) if isinstance(earlier, OffsetValue) else None
-            if restored is not None:
-                values[kind, key] = restored
-            if restored is None or restored.offset < value.offset:
-                offset = None if restored is None else restored.offset
-                moved.append(MovedBack(*key, value.offset, offset, "end" if offset == end_offset else "transaction"))
+            deletion_ms = deleted_ms.get((key.topic, partition_of(key.group_id, len(offsets))))
+            values[kind, key], move = _offset(key, value, kept.get((kind, key)), log, deleted_ms=deletion_ms, now_ms=now_ms)
+            moved += [move] if move.offset != move.former_offset else []
         elif isinstance(value, GroupValue):
             values[kind, key] = GroupValue(value.protocol_type, value.generation + 1, None, None, now_ms, ())
         elif not isinstance(key, ByMember | RegexKey):
@@ -156,17 +164,25 @@ def _has_gaps(copy: Copy) -> bool:
     return False
 
 
-def _offset(value: OffsetValue, end_offset: Offset, *, now_ms: int) -> OffsetValue:
-    """Return a committed offset whose retention begins now. If it is moved, it has no leader epoch: that belonged to a lost record."""
+def _offset(
+    key: OffsetKey, archived: OffsetValue, rewound: Struct | None, log: range, *, deleted_ms: int | None, now_ms: int
+) -> tuple[OffsetValue, MovedGroup]:
+    """Return a committed offset whose retention begins now. If it is moved, it has no leader epoch: that belonged to another record."""
+    value = rewound if isinstance(rewound, OffsetValue) else OffsetValue(log.start, NO_LEADER_EPOCH, "", now_ms)
+    reason: _Reason = "transaction"
+    if value is rewound and deleted_ms is not None and value.commit_timestamp_ms <= deleted_ms:
+        value, reason = OffsetValue(log.start, NO_LEADER_EPOCH, "", now_ms), "recreated"
+    elif value.offset > log.stop:
+        value, reason = replace(value, offset=log.stop, leader_epoch=NO_LEADER_EPOCH), "end"
+    elif 0 <= value.offset < log.start:  # A negative offset means that the group has none.
+        value, reason = replace(value, offset=log.start, leader_epoch=NO_LEADER_EPOCH), "start" if archived.offset < log.start else reason
     if value.expire_timestamp_ms != NO_TIMESTAMP_MS:
         value = replace(value, expire_timestamp_ms=min(value.expire_timestamp_ms - value.commit_timestamp_ms + now_ms, 2**63 - 1))
-    if value.offset > end_offset:
-        value = replace(value, offset=end_offset, leader_epoch=NO_LEADER_EPOCH)
-    return replace(value, commit_timestamp_ms=now_ms)
+    return replace(value, commit_timestamp_ms=now_ms), MovedGroup(*key, archived.offset, value.offset, reason)
 
 
 def _share_snapshots(
-    copies: Sequence[Copy], values: Mapping[_Key, Struct], ends: Mapping[RemoteName, Offset], moved: list[MovedBack], *, now_ms: int
+    copies: Sequence[Copy], values: Mapping[_Key, Struct], ends: Mapping[RemoteName, Offset], moved: list[MovedGroup], *, now_ms: int
 ) -> dict[share.SharePartition, share.Snapshot]:
     """Return the state of each share partition, cut at the partition's end. Those whose start was moved are added to `moved`."""
     shard = ShareShard()
@@ -182,7 +198,7 @@ def _share_snapshots(
             continue
         end_offset = ends[name]
         if state.start_offset > end_offset:
-            moved.append(MovedBack(key.group_id, name.topic, name.partition, state.start_offset, end_offset, "end"))
+            moved.append(MovedGroup(key.group_id, name.topic, name.partition, state.start_offset, end_offset, "end"))
         batches = [one._replace(last_offset=min(one.last_offset, end_offset - 1)) for one in state.combine() if one.first_offset < end_offset]
         finished_count = sum(one.last_offset - one.first_offset + 1 for one in batches if one.delivery_state in FINISHED)
         snapshots[key] = share.Snapshot(

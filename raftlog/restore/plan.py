@@ -10,16 +10,17 @@ from typing import Final, NamedTuple
 from raftlog.core.tiering import records
 from raftlog.core.tiering.segments import RemoteName, SegmentState
 from raftlog.errors import CorruptMessage, InvalidRecord, ObjectDamaged
-from raftlog.ids import GROUP_METADATA_TOPIC, INTERNAL_TOPICS, NO_NODE, SHARE_STATE_TOPIC, TRANSACTION_STATE_TOPIC, Offset, TopicPartition
+from raftlog.ids import GROUP_METADATA_TOPIC, INTERNAL_TOPICS, NO_NODE, SHARE_STATE_TOPIC, TRANSACTION_STATE_TOPIC, Offset, TopicName, TopicPartition
 from raftlog.protocol.batches import Record, encode_batch
 from raftlog.restore.groups import RestoredGroups, restore_groups
 from raftlog.restore.metadata import NewTopic
 from raftlog.restore.partitions import RestoredPartition
 from raftlog.restore.schemas import RestoredSchemas, restore_schemas
 from raftlog.restore.survey import Survey
-from raftlog.restore.transactions import CoordinatorCopy, LastTransactions, TornTransactions, abort_markers
+from raftlog.restore.transactions import SKEW_MS_MAX, CoordinatorCopy, LastTransactions, TornTransactions, abort_markers
 
 RECORDS_PER_BATCH: Final = 500
+TOMBSTONES_MS_MAX: Final = 30_000  # After the deletion of a topic, coordinators are taken to have removed its offsets within this time.
 
 
 class NewLog(NamedTuple):
@@ -38,24 +39,24 @@ class Plan:
     torn: list[TornTransactions]
 
 
-def make_plan(survey: Survey, remote_metadata: NewTopic, *, now_ms: int) -> Plan:
-    """Raises ObjectDamaged if the records of an internal topic make no sense."""
+def make_plan(survey: Survey, remote_metadata: NewTopic, *, generation: int, now_ms: int) -> Plan:
+    """`generation` is that of the new cluster. Raises ObjectDamaged if the records of an internal topic make no sense."""
     try:
-        return _make_plan(survey, remote_metadata, now_ms=now_ms)
+        return _make_plan(survey, remote_metadata, generation=generation, now_ms=now_ms)
     except (CorruptMessage, InvalidRecord) as error:
         raise ObjectDamaged(f"the archived records of groups, transactions or schemas can't be read: {error}") from None
 
 
-def _make_plan(survey: Survey, remote_metadata: NewTopic, *, now_ms: int) -> Plan:
+def _make_plan(survey: Survey, remote_metadata: NewTopic, *, generation: int, now_ms: int) -> Plan:
     offsets, states = survey.partitions.get(GROUP_METADATA_TOPIC, []), survey.partitions.get(SHARE_STATE_TOPIC, [])
     own = [each for each in survey.all() if each.name.topic not in INTERNAL_TOPICS]
     ends = {_short(each.name): each.archived_end() for each in (*own, *offsets) if not each.is_excluded}
     last = LastTransactions((CoordinatorCopy(each.batches, each.complete_ms) for each in survey.partitions.get(TRANSACTION_STATE_TOPIC, ())), ends)
 
     def groups_now() -> RestoredGroups:
-        read = {each.name: each.end_offset for each in own if each.name.topic not in survey.chosen.undeleted}
+        read = {each.name: range(each.start_offset, each.end_offset) for each in own if each.name.topic not in survey.chosen.undeleted}
         copies = [each.batches for each in offsets], [each.batches for each in states if offsets]
-        return restore_groups(*copies, read, last.rewinds(), now_ms=now_ms)
+        return restore_groups(*copies, read, last.rewinds(), deleted_ms=_recent_deletions(survey, offsets), now_ms=now_ms)
 
     groups = groups_now()
     if _continue_after_groups(own, groups):
@@ -64,7 +65,8 @@ def _make_plan(survey: Survey, remote_metadata: NewTopic, *, now_ms: int) -> Pla
     for each in own:
         appended = [] if each.is_excluded or each.source == "empty" else abort_markers(ends[_short(each.name)].producers, now_ms=now_ms)
         if each.name.topic in survey.schemas and each.name.partition == 0 and each.lineage is None:
-            schemas.append(restore_schemas(each.batches, now_ms=now_ms))
+            generations = generation - (1 if each.copy is None else each.copy.head.stamp.generation)
+            schemas.append(restore_schemas(each.batches, generations=max(1, generations), now_ms=now_ms))
             appended.append(schemas[-1].gap)
         logs.append(NewLog(each.name, each, appended))
     fresh = {GROUP_METADATA_TOPIC: dict(enumerate(groups.offsets)), SHARE_STATE_TOPIC: dict(enumerate(groups.share_states))}
@@ -81,12 +83,23 @@ def _short(name: RemoteName) -> TopicPartition:
     return TopicPartition(name.topic, name.partition)
 
 
+def _recent_deletions(survey: Survey, offsets: Sequence[RestoredPartition]) -> dict[tuple[TopicName, int], int]:
+    """Return the deletions whose tombstones a copy of `__consumer_offsets` may lack. Its offsets know a topic only by its name."""
+    restored_ids = {topic.topic_id for topic in survey.chosen.topics.values()}
+    return {
+        (note.topic.name, each.name.partition): note.head.written_ms + SKEW_MS_MAX
+        for note in reversed(survey.deleted)
+        for each in offsets
+        if note.topic.topic_id not in restored_ids and each.complete_ms <= note.head.written_ms + TOMBSTONES_MS_MAX
+    }
+
+
 def _continue_after_groups(partitions: Sequence[RestoredPartition], groups: RestoredGroups) -> bool:
     """Let the empty logs of excluded topics begin where their groups are. Return True if one has moved."""
     excluded = {_short(each.name): each for each in partitions if each.is_excluded}
     moved: dict[TopicPartition, Offset] = {}
-    for each in groups.moved_back:
-        if (name := TopicPartition(each.topic, each.partition)) in excluded:
+    for each in groups.moved_groups:
+        if (name := TopicPartition(each.topic, each.partition)) in excluded and each.reason == "end":
             moved[name] = max(moved.get(name, 0), excluded[name].end_offset, each.former_offset)
     for name, offset in moved.items():
         excluded[name].empty_at(offset)

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.ids import INTERNAL_TOPICS, Offset, TopicName, format_uuid
-from raftlog.restore.groups import MovedBack
+from raftlog.restore.groups import MovedGroup
 from raftlog.restore.plan import Plan
 from raftlog.restore.survey import Survey
 from raftlog.restore.transactions import TornTransactions
@@ -48,7 +48,7 @@ class Findings:
     counts: dict[str, int]
     partitions: list[PartitionReport]
     deleted_topics: list[RestorableTopic]
-    moved_back: list[MovedBack]
+    moved_groups: list[MovedGroup]
     torn_transactions: list[TornTransactions]
     losses: list[str]
     notices: list[str]
@@ -96,7 +96,7 @@ def findings_of(survey: Survey, plan: Plan, image: MetadataImage, notices: Seque
             for note in survey.deleted
             if note.topic.topic_id not in restored_ids
         ],
-        moved_back=plan.groups.moved_back,
+        moved_groups=plan.groups.moved_groups,
         torn_transactions=plan.torn,
         losses=survey.losses,
         notices=notices,

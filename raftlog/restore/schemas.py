@@ -29,8 +29,11 @@ class RestoredSchemas(NamedTuple):
     gap: bytes
 
 
-def restore_schemas(batches: Iterable[bytes], *, now_ms: int) -> RestoredSchemas:
-    """Take the copy of `_schemas`: whole batches in order. Raises CorruptMessage."""
+def restore_schemas(batches: Iterable[bytes], *, generations: int, now_ms: int) -> RestoredSchemas:
+    """Take the copy of `_schemas`: whole batches in order. Raises CorruptMessage.
+
+    A gap is skipped for each owner since the copy was written: an earlier restore from it may have run, and archived nothing.
+    """
     state = State()
     for header, batch in (found for part in batches for found in iterate_batches(part)):
         with suppress(MessageTooLarge):
@@ -41,7 +44,7 @@ def restore_schemas(batches: Iterable[bytes], *, now_ms: int) -> RestoredSchemas
     ids = {(context_of(subject), version.id) for subject in subjects for version in state.versions(subject)}
     records = []
     for context in sorted(state.contexts):
-        subject, last_id = qualified(context, GAP_SUBJECT), min(state.next_id(context) - 1 + SKIPPED_IDS, NUMBER_MAX - 1)
+        subject, last_id = qualified(context, GAP_SUBJECT), min(state.next_id(context) - 1 + generations * SKIPPED_IDS, NUMBER_MAX - 1)
         version = max((one.version for one in state.versions(subject, deleted=True)), default=0) + 1
         schema = StoredSchema(subject, version, last_id, schema=f'{{"type":"fixed","name":"SkippedUpTo{last_id}","size":1}}', deleted=True)
         records.append(Record(0, now_ms, encode_key(Key(SCHEMA, subject, version)), encode_value(schema)))

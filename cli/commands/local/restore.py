@@ -132,7 +132,7 @@ def show_findings(result: Restore) -> None:
     torn = [row | {"first": time_text(row["first_ms"]), "last": time_text(row["last_ms"])} for row in torn_rows(result)]
     for title, columns, rows in (
         ("Partitions", ("topic", "partition", "source", "start", "end", "lost", "complete_until"), partitions),
-        ("Groups that are moved back", ("group", "topic", "partition", "former_offset", "offset", "reason"), list(map(asdict, findings.moved_back))),
+        ("Groups that are moved", ("group", "topic", "partition", "former_offset", "offset", "reason"), list(map(asdict, findings.moved_groups))),
         ("Transactions that are torn, or may be", ("transactional_id", "certain", "count", "first", "last", *OF_PARTITIONS), torn),
         ("Deleted topics, which --deleted restores", ("topic", "topic_id", "deleted"), deleted),
     ):

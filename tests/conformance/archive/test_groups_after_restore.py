@@ -50,7 +50,7 @@ def test_a_consumer_group_and_a_share_group_continue_at_the_restored_end(tmp_pat
             expected = [("readers", 4, 1), ("workers", 4, 1)]
 
             def is_archived() -> bool:
-                return [(one["group"], one["former_offset"], one["offset"]) for one in restore(archive, "--dry-run")["moved_back"]] == expected
+                return [(one["group"], one["former_offset"], one["offset"]) for one in restore(archive, "--dry-run")["moved_groups"]] == expected
 
             eventually(is_archived, "the archive", ignoring=AssertionError)
             cluster.kill(1)

@@ -136,7 +136,7 @@ def test_a_larger_cluster_has_all_and_can_be_restored_again(archive: Path, tmp_p
     report = restore(archive, "--dir", tmp_path / "new", "--nodes", 3, "--deleted", "gone")
     assert ends_of(report) == ENDS | {"gone-0": (0, 20)}
     assert [each["source"] for each in report["partitions"]] == ["tiered", "empty", "copy", "excluded", "copy"]
-    assert (report["losses"], report["moved_back"], report["counts"]["groups"]) == ([], [], 1)
+    assert (report["losses"], report["moved_groups"], report["counts"]["groups"]) == ([], [], 1)
     assert "configs of single brokers are dropped: log.cleaner.backoff.ms" in report["notices"]
     assert not any(path.stat().st_size for path in (tmp_path / "new").glob("node-*/data/orders-0/*.log"))
     catalogs = [at_once(Catalog.from_snapshot(path.read_bytes())) for path in (tmp_path / "new").glob(f"node-*/data/{SNAPSHOT_FILE}")]
@@ -296,7 +296,7 @@ def test_open_transactions_are_aborted_and_a_group_is_moved_back(tmp_path: Path)
     report = restore(archive, "--dir", tmp_path / "new", "--nodes", 1)
     (torn,) = (each for each in report["torn_transactions"] if each["count"])
     assert torn["transactional_id"] == "whole" and "orders-0" in torn["missing"] + torn["unknown"]
-    assert [(each["former_offset"], each["offset"]) for each in report["moved_back"]] == [(3, 2)]
+    assert [(each["former_offset"], each["offset"]) for each in report["moved_groups"]] == [(3, 2)]
     with in_kit(tmp_path / "new") as cluster:
         for topic, kept in (("orders", b"first"), ("prices", b"torn")):
             send(cluster.bootstrap_servers, topic, [b"new"])

@@ -16,12 +16,12 @@ from raftlog.core.coordinators.share.batches import StateBatch
 from raftlog.core.tiering.segments import RemoteName
 from raftlog.protocol.batches import Record, decode_records, encode_batch
 from raftlog.protocol.control_records import encode_end_marker
-from raftlog.restore.groups import MovedBack, RestoredGroups, restore_groups
+from raftlog.restore.groups import MovedGroup, RestoredGroups, restore_groups
 from raftlog.restore.transactions import Rewind
 
 NOW_MS = 10**12
 ORDERS, GONE = UUID(int=7), UUID(int=8)
-ENDS = {RemoteName("orders", ORDERS, number): 100 for number in range(2)}
+ENDS = {RemoteName("orders", ORDERS, number): range(100) for number in range(2)}
 
 
 def batch(key, value, producer_id: int = -1) -> bytes:
@@ -62,7 +62,7 @@ def test_groups_keep_their_types_and_offsets_and_lose_their_members() -> None:
     )
     groups = restore_groups([copy], [], ENDS, {}, now_ms=NOW_MS)
     shard = loaded(groups)
-    assert (groups.group_count, groups.moved_back) == (3, [])
+    assert (groups.group_count, groups.moved_groups) == (3, [])
     assert {name: (group.TYPE, group.is_empty) for name, group in shard.groups.items()} == {
         name: (name, True) for name in ("classic", "consumer", "streams")
     }
@@ -78,7 +78,21 @@ def test_no_offset_is_past_the_end_or_on_a_missing_partition() -> None:
         ("orders", 0): OffsetValue(100, -1, "note", NOW_MS),
         ("orders", 1): OffsetValue(100, 3, "note", NOW_MS),
     }
-    assert groups.moved_back == [MovedBack("g", "orders", 0, 101, 100, "end")]
+    assert groups.moved_groups == [MovedGroup("g", "orders", 0, 101, 100, "end")]
+
+
+def test_no_offset_is_below_the_start() -> None:
+    copy = log(commit(50), commit(80, partition=1), commit(-1, "none"))
+    groups = restore_groups([copy], [], dict.fromkeys(ENDS, range(80, 100)), {}, now_ms=NOW_MS)
+    assert loaded(groups).offsets.of_group("g")["orders", 0] == OffsetValue(80, -1, "note", NOW_MS)
+    assert groups.moved_groups == [MovedGroup("g", "orders", 0, 50, 80, "start")]
+
+
+def test_an_offset_from_before_a_deletion_does_not_count_for_the_next_topic() -> None:
+    copy = log(commit(50), batch(OffsetKey("g", "orders", 1), OffsetValue(60, 0, "", 11)))
+    groups = restore_groups([copy], [], ENDS, {}, deleted_ms={("orders", 0): 10}, now_ms=NOW_MS)
+    assert [value.offset for value in loaded(groups).offsets.of_group("g").values()] == [0, 60]
+    assert groups.moved_groups == [MovedGroup("g", "orders", 0, 50, 0, "recreated")]
 
 
 def test_a_retention_that_the_client_chose_begins_again() -> None:
@@ -95,11 +109,12 @@ def test_a_group_goes_back_before_lost_transactions_unless_compaction_may_have_r
     first, second = (commit(1, producer_id=1), marker(1, time_ms=10)), (commit(2, producer_id=1), marker(1, time_ms=20))
     rewinds = {1: Rewind(0, 15)}
     groups = restore_groups([log(*first, *second, start_offset=50)], [], ENDS, rewinds, now_ms=NOW_MS)
-    assert (groups.moved_back, groups.rewinds) == ([MovedBack("g", "orders", 0, 2, 1, "transaction")], rewinds)
-    groups = restore_groups([log(*second)], [], ENDS, rewinds, now_ms=NOW_MS)
-    assert groups.moved_back == [MovedBack("g", "orders", 0, 2, None, "transaction")]
+    assert (groups.moved_groups, groups.rewinds) == ([MovedGroup("g", "orders", 0, 2, 1, "transaction")], rewinds)
+    groups = restore_groups([log(*second)], [], dict.fromkeys(ENDS, range(1, 9)), rewinds, now_ms=NOW_MS)
+    assert groups.moved_groups == [MovedGroup("g", "orders", 0, 2, 1, "transaction")]
+    assert loaded(groups).offsets.of_group("g") == {("orders", 0): OffsetValue(1, -1, "", NOW_MS)}
     groups = restore_groups([log(*second, start_offset=2)], [], ENDS, rewinds, now_ms=NOW_MS)
-    assert (groups.moved_back, groups.rewinds) == ([], {})
+    assert (groups.moved_groups, groups.rewinds) == ([], {})
 
 
 def test_groups_are_in_the_partitions_of_their_coordinators() -> None:
@@ -130,6 +145,6 @@ def test_share_groups_keep_what_they_finished_below_the_end() -> None:
         first: (80, (StateBatch(80, 82, 0, 1), StateBatch(90, 99, 2, 1)), 10),
         second: (100, (), 0),
     }
-    assert groups.moved_back == [MovedBack("s", "orders", 1, 150, 100, "end")]
+    assert groups.moved_groups == [MovedGroup("s", "orders", 1, 150, 100, "end")]
     group = loaded(groups).groups["s"]
     assert (group.epoch, group.states.initialized) == (6, {ORDERS: share_group.TopicStates("orders", frozenset({0, 1}))})

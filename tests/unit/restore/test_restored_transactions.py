@@ -118,7 +118,7 @@ def restored(model: Model, *, is_whole: bool = False, is_compacted: bool = False
         logs[one], ends[one] = model.cut(one, is_whole=is_whole or (has_all_states and one == STATE))
     states = model.compacted(logs[STATE]) if is_compacted else logs[STATE]
     last = LastTransactions([CoordinatorCopy(states, ends.pop(STATE).complete_ms)], ends)
-    groups = restore_groups([logs[OFFSETS]], [], {RemoteName("in", UUID(int=7), 0): 100}, last.rewinds(), now_ms=model.now_ms)
+    groups = restore_groups([logs[OFFSETS]], [], {RemoteName("in", UUID(int=7), 0): range(100)}, last.rewinds(), now_ms=model.now_ms)
     values = [codec.decode(record.key, record.value) for record in decode_records(b"".join(groups.offsets[0]))]
     offsets = {int(key.group_id[-1]): value.offset for key, value in values}
 
