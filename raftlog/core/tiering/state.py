@@ -20,14 +20,15 @@ from msgspec.structs import replace
 from raftlog.config.archive import CLAIM_SETTING
 from raftlog.config.node import KEYS, Settings, key_of
 from raftlog.config.types import text_of
+from raftlog.core.controller.topics import check_topic_name
 from raftlog.core.metadata import records as r
 from raftlog.core.metadata.entities import EMPTY, Topic
 from raftlog.core.metadata.image import NOTHING, MetadataImage, partition_record
 from raftlog.core.metadata.replay import Replay
 from raftlog.core.tiering.envelope import seal, unseal
 from raftlog.environment import Buffer
-from raftlog.errors import ObjectDamaged, RaftlogError
-from raftlog.ids import CLAIM_CONFIG_PREFIX, Offset, TopicId, TopicName
+from raftlog.errors import InvalidTopic, ObjectDamaged, RaftlogError
+from raftlog.ids import CLAIM_CONFIG_PREFIX, METADATA_TOPIC, Offset, TopicId, TopicName
 
 STATES: Final = "raftlog/state/"
 DELETED: Final = "raftlog/deleted/"
@@ -112,7 +113,7 @@ def is_archived(name: str) -> bool:
 
 def is_carried(name: str) -> bool:
     """Return True if states have this setting."""
-    return is_archived(name) and _CARRIED.fullmatch(name) is not None and _NOT_CARRIED.fullmatch(name) is None
+    return name in KEYS and is_archived(name) and _CARRIED.fullmatch(name) is not None and _NOT_CARRIED.fullmatch(name) is None
 
 
 def carried_settings(settings: Settings) -> dict[str, str]:
@@ -166,12 +167,23 @@ def _encode(head: Head, records: Iterable[r.MetadataRecord]) -> Generator[None, 
 # --- Reading ---
 
 
+def is_topic_name(name: str) -> bool:
+    """Return True if a cluster can have a topic of this name."""
+    try:
+        check_topic_name(name)
+    except InvalidTopic:
+        return False
+    return name != METADATA_TOPIC
+
+
 def decode_state(key: str, sealed: Buffer, *, only: Callable[[TopicId], bool] | None = None) -> Generator[None, None, State]:
     """Works in slices. With `only`, the image has nothing but the topics that it accepts. Raises ObjectDamaged, NewerFormat."""
     items, replay = _items(unseal(key, sealed, version=VERSION)), Replay(MetadataImage())
     kept: set[TopicId | TopicName] = set()
 
     def is_kept(record: r.MetadataRecord) -> bool:
+        if isinstance(record, r.TopicRecord) and not is_topic_name(record.name):  # The name becomes a part of paths and keys.
+            raise ObjectDamaged(f"{record.name!r} is not the name of a topic")
         if only is None:
             return True
         if isinstance(record, r.TopicRecord) and only(record.topic_id):

@@ -57,6 +57,12 @@ def test_every_wrong_bit_and_every_cut_of_an_envelope_is_noticed() -> None:
             unseal("key", damaged, version=1)
 
 
+@pytest.mark.parametrize("name", ["../../x", "/x", "a\\b", "..", "", "a\nb", "__cluster_metadata"])
+def test_a_state_with_an_impossible_topic_is_damaged(name: str) -> None:
+    with pytest.raises(ObjectDamaged, match="is not the name of a topic"):
+        at_once(decode_state("key", encoded(image_of(r.TopicRecord(name=name, topic_id=UUID(int=1))))))
+
+
 def test_a_state_has_the_metadata_without_passwords_and_tokens() -> None:
     public = [
         r.FeatureLevelRecord(name=r.METADATA_VERSION_FEATURE, feature_level=r.METADATA_VERSION),
