@@ -12,7 +12,7 @@ from raftlog.config.node import Settings
 from raftlog.controller.decisions import Decisions
 from raftlog.controller.timers import Timers
 from raftlog.core.controller.brokers import check_broker_epoch
-from raftlog.core.controller.recovery import UNCLEAN, Candidates, Report, asked_partitions, decide_recoveries, leaderless
+from raftlog.core.controller.recovery import UNCLEAN, Candidates, Report, asked_partitions, decide_recoveries, is_restored, leaderless
 from raftlog.core.decision import ITEMS_PER_STEP, Deciding, Decision
 from raftlog.core.metadata import records as r
 from raftlog.core.metadata.image import MetadataDelta, MetadataImage
@@ -113,8 +113,12 @@ class Recovery:
     def _elect(self, image: MetadataImage, names: Iterable[TopicPartition]) -> Deciding[r.MetadataRecord, None]:
         waited = yield from self._waited(image, names)
         decision = yield from decide_recoveries(image, self._settings, reports=self.reports, waited=waited)
-        if decision.records:
-            logger.warning("no in-sync or eligible replica could lead %d partitions: elected the most complete logs", len(decision.records))
+        changes = [record for record in decision.records if isinstance(record, r.PartitionChangeRecord)]
+        restored_count = sum(is_restored(image.topics[image.topic_names[each.topic_id]].partitions[each.partition_id]) for each in changes)
+        if restored_count:
+            logger.info("elected the first leaders of %d restored partitions", restored_count)
+        if count := len(changes) - restored_count:
+            logger.warning("no in-sync or eligible replica could lead %d partitions: elected the most complete logs", count)
         return decision
 
     def _waited(self, image: MetadataImage, names: Iterable[TopicPartition]) -> Generator[None, None, dict[TopicPartition, bool]]:

@@ -116,6 +116,11 @@ def leaderless(image: MetadataImage, name: TopicPartition) -> bool:
     return partition is not None and partition.leader == NO_NODE
 
 
+def is_restored(partition: Partition) -> bool:
+    """True if a partition has had no leader since `raftlog restore`. The recovery of a quorum skips partition epochs, too."""
+    return partition.partition_epoch < EPOCHS_SKIPPED <= partition.leader_epoch and partition.leader_epoch % EPOCHS_SKIPPED == 0
+
+
 def decide_recoveries(
     image: MetadataImage, settings: Settings, *, reports: Reports, waited: Mapping[TopicPartition, bool]
 ) -> Deciding[r.MetadataRecord, None]:
