@@ -46,6 +46,7 @@ class Led:
         self._replicas = replicas
         self._tiers = tiers
         self._assumed_ms = assumed_ms
+        self._elected_ms = archive.clock.wall_ms() - (archive.clock.monotonic_ms() - self.leading.elected_ms)
         self._sure_ms = 0  # The last wall time at which no other broker can have led.
         self._settings: Settings | None = None
         self._is_excluded = False
@@ -99,8 +100,8 @@ class Led:
 
     def complete_ms(self, end_offset: Offset) -> int:
         """Return the last known wall time at which no leader had committed a record from `end_offset` on, or 0."""
-        since_ms = self.committed.since_ms(end_offset) if end_offset >= self.leading.epoch_start_offset else None
-        return max(min(since_ms or 0, self._sure_ms), 0 if self.head is None else self.head.complete_ms)
+        since_ms = (self.committed.since_ms(end_offset) or self._elected_ms) if end_offset >= self.leading.epoch_start_offset else 0
+        return max(min(since_ms, self._sure_ms), 0 if self.head is None else self.head.complete_ms)
 
     def unarchived_ms(self) -> int:
         """Return for how long committed records have been waiting for the archive, at most."""
