@@ -11,12 +11,13 @@ import asyncio
 import contextlib
 import tempfile
 import uuid
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
 from raftlog.broker.tiering.claim import WAIT_PERIODS
+from raftlog.broker.tiering.renewals import PERIOD_MS_MAX
 from raftlog.client.errors import ClientError, file_error
 from raftlog.client.progress import OnProgress, Progress
 from raftlog.config.loading import load
@@ -49,6 +50,8 @@ from .restored_access import Access, was_closed, without_access
 __all__ = ["Restore", "RestoreOptions", "restore_cluster"]
 
 LOSSES_NAMED_MAX: Final = 3
+SILENCE_MS_MIN: Final = 5000  # A keeper with a short period may still be this late.
+LOOK_MS: Final = 1000  # Between two looks at the claim.
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -61,13 +64,8 @@ class Restore:
     is_secure: bool
 
 
-def restore_cluster(
-    options: RestoreOptions, *, confirm: Callable[[str], object] = lambda _: None, on_progress: OnProgress = lambda _: None
-) -> Restore:
-    """Write the directories of a new cluster. It can be repeated after any failure. Raises ClientError.
-
-    `confirm` gets a question if the former cluster seems to be running, and raises an error to end the restore. `on_progress` gets events, too.
-    """
+def restore_cluster(options: RestoreOptions, *, on_progress: OnProgress = lambda _: None) -> Restore:
+    """Write the directories of a new cluster. It can be repeated after any failure. `on_progress` gets events, too. Raises ClientError."""
     restorer = None
     try:
         pairs = store_settings(options.archive, options.settings, tell=lambda text: on_progress(Progress(text)))
@@ -77,7 +75,7 @@ def restore_cluster(
             runner, store = stack.enter_context(asyncio.Runner()), open_store(settings_of_store(pairs))
             stack.callback(lambda: runner.run(store.close()))
             restorer = _Restorer(options, runner, store, folder, on_progress)
-            return restorer.run(pairs, confirm)
+            return restorer.run(pairs)
     except (RaftlogError, ClientError, OSError) as error:
         known = file_error(error.filename or options.directory, error) if isinstance(error, OSError) else error
         if restorer is not None and restorer.is_taken:
@@ -96,7 +94,7 @@ class _Restorer:
         self._environment = system_environment()
         self._node_count = len(options.node_ids)
 
-    def run(self, of_store: Mapping[str, str], confirm: Callable[[str], object]) -> Restore:
+    def run(self, of_store: Mapping[str, str]) -> Restore:
         options, store = self._options, self._store
         owner = self._run(read_owner(store))
         if owner is None:
@@ -117,7 +115,7 @@ class _Restorer:
         survey, plan = self._look(surveyor, remote_metadata, owner.generation + 1)
         cluster_id, link = found_cluster_id(Path(nodes[0].metadata_directory)) if nodes else None, None
         if cluster_id is not None and not options.read_only:
-            link = self._take_over(cluster_id, owner, confirm)
+            link = self._take_over(cluster_id, owner)
             survey, plan = self._look(surveyor, remote_metadata, link.generation)
         image = survey.state.image if access is None else access.image(survey.state)
         if cluster_id is not None:
@@ -145,26 +143,39 @@ class _Restorer:
             survey = self._run(surveyor.survey())
         if (losses := survey.losses) and not self._options.accept_loss and not self._options.dry_run:
             more = f"; and {counted(len(losses) - LOSSES_NAMED_MAX, 'other problem')}" if len(losses) > LOSSES_NAMED_MAX else ""
-            advice = "Put the objects back, or restore the rest with --accept-loss. --dry-run shows where each partition would begin and end"
-            raise ClientError(f"the archive has lost records: {'; '.join(losses[:LOSSES_NAMED_MAX])}{more}. {advice}")
+            advice = "Put missing objects back, or restore the rest with --accept-loss. --dry-run shows where each partition would begin and end"
+            raise ClientError(f"the archive is incomplete: {'; '.join(losses[:LOSSES_NAMED_MAX])}{more}. {advice}")
         for name, level in survey.state.image.features.items():
             check_level(r.FeatureLevelRecord(name=name, feature_level=level))
         _numbers(survey, generation)
         return survey, make_plan(survey, remote_metadata, generation=generation, now_ms=self._environment.clock.wall_ms())
 
-    def _take_over(self, cluster_id: str, first_seen: Link, confirm: Callable[[str], object]) -> Link:
-        environment, owner = self._environment, self._run(read_owner(self._store)) or first_seen
-        age_ms = environment.clock.wall_ms() - owner.written_ms
-        if owner.period_ms and (owner != first_seen or age_ms <= owner.period_ms * WAIT_PERIODS):
-            self._on_progress(
-                Progress(
-                    f"the cluster {owner.cluster_id} has used this archive {duration_text(max(age_ms, 0) / 1000)} ago, and may still be running. "
-                    "After a restore it can't archive any more. To rehearse, use --read-only"
-                )
-            )
-            confirm("Take the archive away from that cluster?")
+    def _take_over(self, cluster_id: str, first_seen: Link) -> Link:
+        environment, silence_ms = self._environment, _silence_ms(first_seen)
+        age_ms = max(0, environment.clock.wall_ms() - first_seen.written_ms)
+        if age_ms < silence_ms:
+            used = f"the cluster {first_seen.cluster_id} has used this archive {duration_text(age_ms / 1000)} ago, and may still be running"
+            wait = f"Waiting {duration_text((silence_ms - age_ms) / 1000)} to find out; --yes skips that"
+            self._on_progress(Progress(f"{used}. {'It loses the archive now' if self._options.yes else wait}"))
+        if not self._options.yes:
+            self._run(self._check_unused(first_seen, wait_ms=silence_ms - age_ms))
         self.is_taken = True
         return self._run(take_over(self._store, cluster_id=cluster_id, now_ms=environment.clock.wall_ms(), random=environment.random))
+
+    async def _check_unused(self, first_seen: Link, *, wait_ms: int) -> None:
+        """Raise ClientError if the claim was renewed since the restore began, or is renewed within `wait_ms`."""
+        clock = self._environment.clock
+        end_ms = clock.monotonic_ms() + wait_ms
+        while True:
+            left_ms = end_ms - clock.monotonic_ms()
+            if (owner := await read_owner(self._store) or first_seen) != first_seen:
+                raise ClientError(
+                    f"the cluster {owner.cluster_id} is using this archive, and could not archive any more after a restore. "
+                    "Stop it, rehearse with --read-only, or take its archive with --yes"
+                )
+            if left_ms <= 0:
+                return
+            await clock.sleep_ms(min(left_ms, LOOK_MS))
 
     def _write(
         self,
@@ -191,6 +202,11 @@ class _Restorer:
         encoded = [r.encode(record, metadata_version=image.metadata_version) for record in records]
         for node in nodes:
             write_bootstrap_checkpoint(environment.files, node.metadata_directory, encoded, now_ms=environment.clock.wall_ms())
+
+
+def _silence_ms(link: Link) -> int:
+    """Return the time within which a running cluster adds the next link. A restored one that has never run adds none."""
+    return max(SILENCE_MS_MIN, int(min(link.period_ms, PERIOD_MS_MAX) * WAIT_PERIODS)) if link.period_ms else 0
 
 
 def _numbers(survey: Survey, generation: int) -> Numbers:

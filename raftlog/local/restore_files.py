@@ -55,6 +55,7 @@ class RestoreOptions:
     read_only: bool = False
     accept_loss: bool = False
     dry_run: bool = False
+    yes: bool = False  # Take the archive even from a running cluster.
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "directory", self.directory.absolute())

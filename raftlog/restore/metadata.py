@@ -16,6 +16,7 @@ from raftlog.core.metadata import records as r
 from raftlog.core.metadata.entities import EMPTY
 from raftlog.core.metadata.features import ELR_FEATURE, MIN_ISR_CONFIG
 from raftlog.core.metadata.image import NOTHING, MetadataImage
+from raftlog.core.tiering.state import is_archived
 from raftlog.errors import StoreError
 from raftlog.ids import DIRECTORY_UNASSIGNED, NO_BROKER_EPOCH, NO_NODE, LeaderEpoch, NodeId, ProducerId, TopicId, TopicName
 from raftlog.quorum.repair.recovery import PRODUCER_IDS_SKIPPED
@@ -99,7 +100,8 @@ def first_records(
     yield r.ProducerIdsRecord(broker_id=NO_NODE, broker_epoch=NO_BROKER_EPOCH, next_producer_id=numbers.producer_id)
     for (kind, resource), configs in image.configs.items():
         if kind != r.RESOURCE_TOPIC and not (kind == r.RESOURCE_BROKER and resource):
-            yield from _config_records(kind, resource, _fitted(configs, node_count))
+            kept = {name: value for name, value in configs.items() if kind != r.RESOURCE_BROKER or is_archived(name)}  # No state should have others.
+            yield from _config_records(kind, resource, _fitted(kept, node_count))
     has_elr = bool(image.features.get(ELR_FEATURE))
     for topic in topics:
         yield r.TopicRecord(name=topic.name, topic_id=topic.topic_id)

@@ -10,13 +10,14 @@ from raftlog.core.controller.recovery import EPOCHS_SKIPPED
 from raftlog.core.log.epochs import EpochCache
 from raftlog.core.log.producers import ProducerStates
 from raftlog.core.tiering.copies import Head, Listing, Stamp
+from raftlog.core.tiering.objects import key_of
 from raftlog.core.tiering.progress import Position
 from raftlog.core.tiering.segments import RemoteName
 from raftlog.environment import ObjectStore
 from raftlog.errors import ObjectDamaged, ObjectMissing
 from raftlog.ids import NO_LEADER_EPOCH, LeaderEpoch, Offset
 from raftlog.restore.downloads import Download, Downloads
-from raftlog.restore.segments import Lineage, Segments
+from raftlog.restore.segments import Described, Lineage, Segments
 from raftlog.restore.transactions import ArchivedEnd
 from raftlog.storage.archived_copies import list_copy, read_head
 
@@ -72,6 +73,16 @@ class RestoredPartition:
         reported_ms = position.complete_ms if position is not None and position.archived_end <= self.end_offset else 0
         return max(reported_ms, 0 if self.copy is None else self.copy.head.complete_ms)
 
+    @property
+    def handed_over(self) -> list[Described]:
+        """The segments that the new cluster knows, and deletes in time. Those below the start may lie before a gap, and be all that is left."""
+        return [each for each in self.segments.whole if self.lineage is not None and each.segment.end_offset > self.start_offset]
+
+    @property
+    def unused_keys(self) -> list[str]:
+        """The keys of all other segments, without their suffixes."""
+        return sorted(self.segments.keys - {key_of(self.name, each.segment) for each in self.handed_over})
+
     def archived_end(self) -> ArchivedEnd:
         if self.copy is not None:
             return ArchivedEnd(self.copy.producers, self.complete_ms, self.copy.head.cut_ms)
@@ -117,19 +128,21 @@ def _take(found: RestoredPartition, head: Head | None, kind: Kind) -> bool:
         found.empty_at(0 if head is None else head.end_offset)
         return False
     lineage = None
-    if kind.is_tiered or (head is None and not kind.is_compacted):  # Without a copy, tiering was switched a moment before the loss.
+    if kind.is_tiered or (not kind.is_compacted and (head is None or _is_ahead(segments.lineage, head))):  # Then tiering was just switched.
         lineage = segments.lineage
         found.losses += segments.losses
         found.notices += segments.notices
+    elif (unused := segments.lineage) is not None and unused.start_offset < unused.last.end_offset and (head is None or _is_ahead(unused, head)):
+        found.losses.append(f"only its segments reach offset {unused.last.end_offset - 1}, and a compacted topic can't have segments")
     if lineage is not None:
         found.lineage, found.start_offset, found.end_offset = lineage, lineage.start_offset, lineage.last.end_offset
     if head is None:
         return False
     if lineage is not None:
-        epochs, last = EpochCache(), (lineage.epochs.latest_epoch, found.end_offset)
-        for entry in head.epochs:
-            epochs.assign(*entry)
+        epochs, last = _epochs_of(head), (lineage.epochs.latest_epoch, found.end_offset)
         if (epochs.latest_epoch, head.end_offset) <= last:
+            if not kind.is_tiered:  # The records that only the segments had were deleted with that switch.
+                found.start_offset = max(found.start_offset, head.start_offset)
             return False
         if head.start_offset <= found.end_offset <= head.end_offset and epochs.epoch_at(found.end_offset - 1) in (NO_LEADER_EPOCH, last[0]):
             found.end_offset = head.end_offset
@@ -138,6 +151,20 @@ def _take(found: RestoredPartition, head: Head | None, kind: Kind) -> bool:
             found.losses.append(f"its segments do not lead up to its copy, so the log would begin at {head.start_offset}")
     found.lineage, found.start_offset, found.end_offset = None, head.start_offset, head.end_offset
     return True
+
+
+def _epochs_of(head: Head) -> EpochCache:
+    epochs = EpochCache()
+    for entry in head.epochs:
+        epochs.assign(*entry)
+    return epochs
+
+
+def _is_ahead(lineage: Lineage | None, head: Head) -> bool:
+    """Return True if the segments have records that the copy has not reached."""
+    if lineage is None or lineage.last.end_offset <= head.start_offset:
+        return False
+    return (lineage.epochs.latest_epoch, lineage.last.end_offset) > (_epochs_of(head).latest_epoch, head.end_offset)
 
 
 def _apply_position(found: RestoredPartition, copy_epoch: LeaderEpoch) -> None:

@@ -113,11 +113,6 @@ def _remote_batches(partitions: Iterable[RestoredPartition], *, now_ms: int) -> 
 
 
 def _remote_records(partition: RestoredPartition, *, now_ms: int) -> Iterator[records.RemoteRecord]:
-    """Describe the unused segments, too, so that the cluster deletes them in time. But after a loss they may be all that is left."""
-    name, is_whole = partition.name, not partition.losses
-    for segment, _, has_aborted in sorted(partition.segments.whole, key=lambda each: each.segment.start_offset):
-        if is_whole or segment.end_offset > partition.start_offset:
-            yield records.added(name, segment, broker_id=NO_NODE, has_aborted=has_aborted)
-            yield records.updated(name, segment, SegmentState.COPY_FINISHED, broker_id=NO_NODE, now_ms=now_ms)
-    for segment in partition.segments.unfinished if is_whole else ():
-        yield records.added(name, segment, broker_id=NO_NODE, has_aborted=False)
+    for segment, _, has_aborted in sorted(partition.handed_over, key=lambda each: each.segment.start_offset):
+        yield records.added(partition.name, segment, broker_id=NO_NODE, has_aborted=has_aborted)
+        yield records.updated(partition.name, segment, SegmentState.COPY_FINISHED, broker_id=NO_NODE, now_ms=now_ms)

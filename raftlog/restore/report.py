@@ -11,6 +11,7 @@ from raftlog.restore.groups import MovedGroup
 from raftlog.restore.plan import Plan
 from raftlog.restore.survey import Survey
 from raftlog.restore.transactions import TornTransactions
+from raftlog.text.display import counted, iso_time
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -40,7 +41,7 @@ class RestorableTopic:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Findings:
-    """What the archive has. `losses` are about records that were archived, and whose objects are missing or damaged."""
+    """What the archive has. `losses` are about objects that are missing, damaged or outdated."""
 
     former_cluster_id: str
     metadata_ms: int  # When its metadata was written.
@@ -50,6 +51,7 @@ class Findings:
     deleted_topics: list[RestorableTopic]
     moved_groups: list[MovedGroup]
     torn_transactions: list[TornTransactions]
+    unused_segments: list[str]  # Their keys, without a suffix. The new cluster neither reads nor deletes them.
     losses: list[str]
     notices: list[str]
 
@@ -58,20 +60,26 @@ def findings_of(survey: Survey, plan: Plan, image: MetadataImage, notices: Seque
     """`image` has the users, ACLs and quotas of the new cluster."""
     own = [each for each in survey.all() if each.name.topic not in INTERNAL_TOPICS]
     head, restored_ids = survey.state.head, {topic.topic_id for topic in survey.chosen.topics.values()}
-    times_ms = [each.complete_ms for each in own if not each.is_excluded and each.name.topic not in survey.chosen.undeleted]
+    times_ms = {each.name: each.complete_ms for each in own if not each.is_excluded and each.name.topic not in survey.chosen.undeleted}
     notices = [*notices, *survey.notices, *(f"{each.name}: {notice}" for each in survey.all() for notice in each.notices)]
     if excluded := sorted({each.name.topic for each in own if each.is_excluded}):
         notices.append(f"these topics were excluded from the archive, and are empty: {', '.join(excluded)}")
+    if (unknown := [name for name, time_ms in times_ms.items() if not time_ms]) and (known_ms := min(filter(None, times_ms.values()), default=0)):
+        some = f"{counted(len(unknown), 'partition')}, such as {unknown[0]}"
+        notices.append(f"the archive does not tell how recent it is for {some}. The others are complete until {iso_time(known_ms)}")
+    if unused := [key for each in own for key in each.unused_keys]:
+        some = f"{counted(len(unused), 'segment')}, such as {unused[0]}"
+        notices.append(f"the new cluster neither reads nor deletes {some}: incomplete, or no part of a restored log. --json lists all")
     if head.left_out:
         notices.append(f"the archive has no secret configs of brokers. Set them again: {', '.join(head.left_out)}")
     return Findings(
         former_cluster_id=head.cluster_id,
         metadata_ms=head.written_ms,
-        complete_ms=min(times_ms, default=0) or None,
+        complete_ms=min(times_ms.values(), default=0) or None,
         counts={
             "topics": len({each.name.topic for each in own}),
             "partitions": len(own),
-            "segments": sum(len(each.segments.whole) for each in own),
+            "segments": sum(len(each.handed_over) for each in own),
             "groups": plan.groups.group_count,
             "acls": len(image.acls),
             "users": len({user for user, _ in image.scram}),
@@ -98,6 +106,7 @@ def findings_of(survey: Survey, plan: Plan, image: MetadataImage, notices: Seque
         ],
         moved_groups=plan.groups.moved_groups,
         torn_transactions=plan.torn,
+        unused_segments=unused,
         losses=survey.losses,
         notices=notices,
     )

@@ -7,7 +7,7 @@ The segment with the highest leader epoch decides. Its index of leader epochs te
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from itertools import pairwise
 from typing import Final, NamedTuple
@@ -18,7 +18,7 @@ from raftlog.core.tiering.objects import INDEXES, LOG, MANIFEST, Indexes, Manife
 from raftlog.core.tiering.segments import RemoteName, RemotePartition, RemoteSegment, SegmentState
 from raftlog.environment import ObjectStore, StoredObject
 from raftlog.errors import ObjectMissing
-from raftlog.ids import NO_LEADER_EPOCH, NO_TIMESTAMP, LeaderEpoch, Offset, parse_uuid
+from raftlog.ids import NO_LEADER_EPOCH, LeaderEpoch, Offset
 from raftlog.slices import at_once
 
 _KEY: Final = re.compile(r"[^/]+/(0|[1-9][0-9]{0,8})/([0-9]{20})-([A-Za-z0-9_-]{22})(\.log|\.indexes|\.rsm-manifest)")
@@ -34,11 +34,18 @@ class Listed:
     indexes_bytes: int | None = None
     has_manifest: bool = False
 
-    @property
-    def stand_in(self) -> RemoteSegment:
-        """A segment with the same key, so that a cluster can delete objects that have no manifest."""
-        segment_id = parse_uuid(self.key[-22:]).bytes
-        return RemoteSegment(segment_id, self.start_offset, self.start_offset + 1, 0, NO_TIMESTAMP, 0, ((0, self.start_offset),))
+
+class Retention(NamedTuple):
+    """The limits of a topic, and a time shortly before the loss. A negative limit does not apply."""
+
+    ms: int = -1
+    size_bytes: int = -1
+    now_ms: int = 0
+
+    def may_have_cut(self, rest: Sequence[RemoteSegment]) -> bool:
+        """Return True if the segments fill half of a limit. Then the retention may have deleted those before them."""
+        age_ms = self.now_ms - min(segment.max_timestamp_ms if segment.max_timestamp_ms >= 0 else segment.started_ms for segment in rest)
+        return 0 <= self.ms <= 2 * age_ms or 0 <= self.size_bytes <= 2 * sum(segment.size_bytes for segment in rest)
 
 
 class Described(NamedTuple):
@@ -75,8 +82,8 @@ class Segments:
     """All segments of one partition. `losses` say which of its records the archive should have, and does not."""
 
     name: RemoteName
+    keys: set[str] = field(default_factory=set)  # Those without a manifest count, too. Their upload may have been interrupted.
     whole: list[Described] = field(default_factory=list)
-    unfinished: list[RemoteSegment] = field(default_factory=list)  # Their upload or their deletion was interrupted.
     damaged: list[Damage] = field(default_factory=list)
     lineage: Lineage | None = None
     losses: list[str] = field(default_factory=list)
@@ -93,6 +100,7 @@ class SegmentReader:
 
     def __init__(self, store: ObjectStore) -> None:
         self.listed: dict[RemoteName, dict[str, Listed]] = {}
+        self.kafka_ms = 0  # When Apache Kafka began to upload the newest of its segments that were read.
         self._store = store
         self._manifests: dict[str, Described | str] = {}  # A string says why one can't be read.
 
@@ -127,15 +135,17 @@ class SegmentReader:
             self._manifests[listed.key] = f"{listed.key}{MANIFEST} can't be used: {error}"
         else:
             self._manifests[listed.key] = Described(segment, manifest.indexes_bytes, manifest.segment_indexes.transaction is not None)
+            if manifest.checksums is None:
+                self.kafka_ms = max(self.kafka_ms, segment.started_ms)
 
-    async def segments_of(self, name: RemoteName, *, start_offset: Offset) -> Segments:
+    async def segments_of(self, name: RemoteName, *, start_offset: Offset, retention: Retention) -> Segments:
         """Choose the records of a partition whose manifests were read. Its log is known to begin at `start_offset`, or later."""
         found = Segments(name)
         for listed in self.listed.get(name, {}).values():
-            described = self._manifests[listed.key] if listed.has_manifest else None
-            if described is None:
-                found.unfinished.append(listed.stand_in)
-            elif isinstance(described, str):
+            found.keys.add(listed.key)
+            if not listed.has_manifest:
+                continue
+            if isinstance(described := self._manifests[listed.key], str):
                 found.damaged.append(Damage(listed.start_offset, None, described))
             elif problem := await self._incomplete(listed, described):
                 found.damaged.append(Damage(listed.start_offset, described.segment, problem))
@@ -149,7 +159,7 @@ class SegmentReader:
             except (ValueError, ObjectMissing) as error:
                 found.whole.pop()
                 found.damaged.append(Damage(last.start_offset, last, f"{key_of(name, last)}{INDEXES} can't be used: {error}"))
-        _choose(found, start_offset)
+        _choose(found, start_offset, retention)
         return found
 
     async def _incomplete(self, listed: Listed, described: Described) -> str | None:
@@ -179,7 +189,7 @@ def _rank(segment: RemoteSegment) -> tuple[LeaderEpoch, Offset]:
     return segment.epochs[-1][0], segment.end_offset
 
 
-def _choose(found: Segments, known_start: Offset) -> None:
+def _choose(found: Segments, known_start: Offset, retention: Retention) -> None:
     """Let the lineage begin after its last gap, and say what is missing or left out."""
     lineage = found.lineage
     if lineage is None:
@@ -192,7 +202,11 @@ def _choose(found: Segments, known_start: Offset) -> None:
     for before, after in pairwise(runs):
         found.losses.append(f"no whole segment has the offsets {before[1]} to {after[0] - 1}, so the log would begin at {start_offset}")
     if runs and runs[0][0] > known_start:
-        found.notices.append(f"its segments begin at offset {runs[0][0]}, not {known_start}: the cluster has deleted the others, or they are lost")
+        late = f"its segments begin at offset {runs[0][0]}, not {known_start}"
+        if retention.may_have_cut([each.segment for each in found.whole]):
+            found.notices.append(f"{late}: the retention has just deleted the others, or they are lost")
+        else:
+            found.losses.append(f"{late}: the others are lost, unless their records were deleted in the last seconds")
     for damage in found.damaged:
         segment = damage.segment
         is_later = damage.start_offset >= lineage.last.start_offset if segment is None else _rank(segment) > _rank(lineage.last)

@@ -20,26 +20,28 @@ from raftlog.core.tiering.state import DeletedTopic, State
 from raftlog.environment import ObjectStore
 from raftlog.ids import INTERNAL_TOPICS, TopicName
 from raftlog.restore.downloads import Downloads
-from raftlog.restore.metadata import NewTopic
 from raftlog.restore.partitions import Kind, RestoredPartition, choose
-from raftlog.restore.segments import SegmentReader
+from raftlog.restore.segments import Retention, SegmentReader
 from raftlog.restore.topics import TIERED, Chosen, Selection, choose_topics
 from raftlog.storage.archived_cluster import note_keys, read_deleted, read_state
 from raftlog.storage.archived_copies import read_progress
-from raftlog.text.display import counted
+from raftlog.text.display import counted, iso_time
 
 MANIFESTS_AT_ONCE: Final = 64
 PARTITIONS_AT_ONCE: Final = 12  # Each may hold some MiB of its copy.
 OBJECTS_PER_REPORT: Final = 1000
 REPORTS_MAX: Final = 500  # Of one step.
-FORMER_SETTINGS: Final = ("archive.exclude.topics", "archive.schemas.topics")  # They count as the lost cluster had them.
+FORMER_SETTINGS: Final = (  # They count as the lost cluster had them.
+    *("archive.exclude.topics", "archive.schemas.topics"),
+    *("log.cleanup.policy", "log.retention.ms", "log.retention.bytes"),
+)
 
 _Item = TypeVar("_Item")
 
 
 @dataclass(frozen=True, slots=True)
 class Survey:
-    """What a restore brings back. `schemas` are the topics of schema registries."""
+    """What a restore brings back. `schemas` are the topics of schema registries. `outdated` says why the state is not the last one."""
 
     state: State
     chosen: Chosen
@@ -47,13 +49,14 @@ class Survey:
     schemas: Collection[TopicName]
     deleted: Sequence[DeletedTopic]
     notices: list[str]
+    outdated: list[str]
 
     def all(self) -> list[RestoredPartition]:
         return [partition for partitions in self.partitions.values() for partition in partitions]
 
     @property
     def losses(self) -> list[str]:
-        return [f"{partition.name}: {loss}" for partition in self.all() for loss in partition.losses]
+        return [*self.outdated, *(f"{partition.name}: {loss}" for partition in self.all() for loss in partition.losses)]
 
 
 async def for_each(items: Sequence[_Item], work: Callable[[_Item], Awaitable[None]], *, at_once: int, text: str, on_progress: OnProgress) -> None:
@@ -94,8 +97,8 @@ class Surveyor:
 
     async def survey(self) -> Survey:
         """Raises StoreError, InvalidArgument, OSError."""
-        store, reader, notices = self._store, self._segments, list[str]()
-        state = await read_state(store, notice=notices.append)
+        store, reader, notices, outdated = self._store, self._segments, list[str](), list[str]()
+        state = await read_state(store, notice=outdated.append)
         deleted = await read_deleted(store, notice=notices.append)
         positions = await read_progress(store, notice=notices.append)  # Before the listing, which then has all that they speak of.
         listings = await self._list()
@@ -112,12 +115,20 @@ class Surveyor:
             text="reading manifests",
             on_progress=self._on_progress,
         )
-        kinds = {name: self._kind_of(topic, former) for name, topic in chosen.topics.items()}
+        if reader.kafka_ms > state.head.written_ms:
+            outdated.append(
+                f"Apache Kafka ran this cluster at {iso_time(reader.kafka_ms)}, and may still do so. It makes no backup, so all but the tiered "
+                f"records are as of {iso_time(state.head.written_ms)}"
+            )
+        configs = {name: TopicConfig.resolve(former, topic.configs) for name, topic in chosen.topics.items()}
+        kinds = {name: self._kind_of(name, config, former) for name, config in configs.items()}
         found: dict[RemoteName, RestoredPartition] = {}
 
         async def look_at(name: RemoteName) -> None:
             position = positions.get((name.topic_id, name.partition))
-            segments = await reader.segments_of(name, start_offset=0 if position is None else position.start_offset)
+            config, last_ms = configs[name.topic], max(state.head.written_ms, 0 if position is None else position.written_ms)
+            retention = Retention(config.retention_ms, config.retention_bytes, last_ms) if config.deletes else Retention()
+            segments = await reader.segments_of(name, start_offset=0 if position is None else position.start_offset, retention=retention)
             found[name] = await choose(store, self._downloads, segments, listings.get(name, {}), position, kinds[name.topic])
 
         await for_each(names, look_at, at_once=PARTITIONS_AT_ONCE, text="reading partitions", on_progress=self._on_progress)
@@ -130,7 +141,7 @@ class Surveyor:
                 chosen.notices.append(f"{topic.name} gets {TIERED}=true, because the archive has its records only as tiered segments")
             if topic.name in schemas and partitions[topic.name][0].lineage is not None:
                 chosen.notices.append(f"{topic.name} is tiered, so its schemas are not read: a registry may give out the last schema ids again")
-        return Survey(state, chosen, partitions, schemas, deleted, [*notices, *chosen.notices])
+        return Survey(state, chosen, partitions, schemas, deleted, [*notices, *chosen.notices], outdated)
 
     async def _list(self) -> dict[RemoteName, dict[tuple[copies.Stamp, str], int]]:
         """List the whole archive. Return the objects of the copies."""
@@ -146,10 +157,9 @@ class Surveyor:
                 self._on_progress(Progress(f"listing the archive: {counted(count, 'object')}", count))
         return listings
 
-    def _kind_of(self, topic: NewTopic, former: Settings) -> Kind:
-        config = TopicConfig.resolve(former, topic.configs)
-        is_kept = self._keeps_all or topic.name in INTERNAL_TOPICS or topic.name in former.archive_schemas_topics
-        return Kind(config.remote_storage_enable, config.compacts, is_excluded(topic.name, former) and not config.remote_storage_enable, is_kept)
+    def _kind_of(self, name: TopicName, config: TopicConfig, former: Settings) -> Kind:
+        is_kept = self._keeps_all or name in INTERNAL_TOPICS or name in former.archive_schemas_topics
+        return Kind(config.remote_storage_enable, config.compacts, is_excluded(name, former) and not config.remote_storage_enable, is_kept)
 
 
 def _former_value(state: State, name: str) -> Any:

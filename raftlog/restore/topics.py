@@ -10,19 +10,18 @@ from typing import Final
 from raftlog.broker.cluster.own_topics import OWN_TOPICS
 from raftlog.client.errors import InvalidArgument
 from raftlog.config.node import Settings
-from raftlog.core.controller.topics import check_topic_name
 from raftlog.core.metadata.entities import Topic
 from raftlog.core.metadata.features import MIN_ISR_CONFIG
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.core.tiering.segments import RemoteName
-from raftlog.core.tiering.state import DeletedTopic
-from raftlog.errors import ApiError
+from raftlog.core.tiering.state import DeletedTopic, is_topic_name
 from raftlog.ids import INTERNAL_TOPICS, REMOTE_METADATA_TOPIC, TopicId, TopicName, format_uuid
 from raftlog.restore.metadata import NewTopic
 from raftlog.text.display import counted
 from raftlog.text.names import quoted_with_hint
 
 TIERED: Final = "remote.storage.enable"
+FOR_EVER: Final = {"cleanup.policy": "delete", "retention.ms": "-1", "retention.bytes": "-1"}
 PARTITIONS_MAX: Final = 100_000  # A folder with a higher number is not that of a partition.
 
 
@@ -103,7 +102,7 @@ def _add_unknown(chosen: Chosen, names: Iterable[RemoteName], settings: Settings
     """Add the topics and partitions that were created just before the loss."""
     counts: dict[tuple[TopicName, TopicId], int] = {}
     for name in names:
-        if name.partition < PARTITIONS_MAX and name.topic != REMOTE_METADATA_TOPIC and _is_valid(name.topic):
+        if name.partition < PARTITIONS_MAX and name.topic != REMOTE_METADATA_TOPIC and is_topic_name(name.topic):
             counts[name[:2]] = max(counts.get(name[:2], 0), name.partition + 1)
     for (topic, topic_id), count in sorted(counts.items()):
         known = chosen.topics.get(topic)
@@ -113,17 +112,9 @@ def _add_unknown(chosen: Chosen, names: Iterable[RemoteName], settings: Settings
         if known is None and topic in OWN_TOPICS:
             known = own_topic(topic, topic_id, settings, node_count=node_count)
         elif known is None:
-            configs = {"cleanup.policy": "compact"} if topic in schemas else {"retention.ms": "-1"}
+            configs = {"cleanup.policy": "compact"} if topic in schemas else FOR_EVER
             known = NewTopic(topic, topic_id, (min(settings.default_replication_factor, node_count),) * count, configs)
             chosen.notices.append(f"{topic} is newer than the archived metadata: check its partitions and configs. It keeps its records for ever")
         elif count > len(known.factors):
             chosen.notices.append(f"{topic} got partitions after the archived metadata. It has {count} now, and may have had more")
         chosen.topics[topic] = known._replace(factors=known.factors + known.factors[:1] * (count - len(known.factors)))
-
-
-def _is_valid(name: TopicName) -> bool:
-    try:
-        check_topic_name(name)
-    except ApiError:
-        return False
-    return True

@@ -134,6 +134,7 @@ class Run:
     def restore(self) -> dict[str, Any]:
         arguments = [f"--dir={self.directory / 'new'}", f"--nodes={self.options.restored_nodes}", f"--base-port={self.port}"]
         arguments += ["--insecure", "--json"]  # Otherwise a cluster with ACLs gets TLS and logins.
+        arguments += ["--yes"] if self.options.unhurried else []  # This saves the wait for the lost cluster.
         done = subprocess.run(raftlog_command("restore", str(self.archive), *arguments), capture_output=True, timeout=TIMEOUT_S, check=False)
         if done.returncode:
             raise ClientError(f"raftlog restore failed: {done.stderr.decode()}")

@@ -14,7 +14,7 @@ from raftlog.text.display import counted, iso_time
 from ...command import CommandSession, command
 from ...exits import EXIT_FAILED, EXIT_OK
 from ...options import SetOption, parse_pairs
-from ...terminal.output import StatusLine, confirm, print_json, print_pairs, print_rows, print_text, print_warning
+from ...terminal.output import StatusLine, print_json, print_pairs, print_rows, print_text, print_warning
 from .options import DIRECTORY_DEFAULT, NODES_MAX, DirectoryOption
 
 if TYPE_CHECKING:
@@ -64,7 +64,7 @@ def restore(
     read_only: Annotated[bool, typer.Option("--read-only", help="Rehearse: the archive stays with its cluster, and is never written to.")] = False,
     accept_loss: Annotated[bool, typer.Option("--accept-loss", help="Restore what is left if objects are missing or damaged.")] = False,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Only check the archive, and say what would be restored.")] = False,
-    yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask if the former cluster seems to be running.")] = False,
+    yes: Annotated[bool, typer.Option("--yes", "-y", help="Take the archive at once, even if its cluster is still running.")] = False,
     overrides: SetOption = None,
 ) -> int:
     """Make a new cluster from an archive, in an empty directory. Start it with `raftlog up`.
@@ -91,6 +91,7 @@ def restore(
         read_only=read_only,
         accept_loss=accept_loss,
         dry_run=dry_run,
+        yes=yes,
     )
     status = StatusLine()
 
@@ -102,7 +103,7 @@ def restore(
             status.show(progress.text if progress.total is None else f"{progress.text}: {progress.completed:,.0f} of {progress.total:,.0f}")
 
     try:
-        result = restore_cluster(options, confirm=lambda question: confirm(question, yes=yes), on_progress=show)
+        result = restore_cluster(options, on_progress=show)
     finally:
         status.clear()
     if session.as_json:

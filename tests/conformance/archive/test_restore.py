@@ -13,16 +13,21 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 from unittest import mock
+from uuid import UUID
 
 import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
+from msgspec.structs import replace
 
 from raftlog import Admin
 from raftlog.client.errors import ClientError
+from raftlog.client.progress import Progress
 from raftlog.core.metadata import records as r
+from raftlog.core.tiering import owners, state
 from raftlog.core.tiering.catalog import SNAPSHOT_FILE, Catalog
+from raftlog.core.tiering.envelope import pack, unpack
 from raftlog.errors import StoreError
-from raftlog.ids import REMOTE_METADATA_TOPIC
+from raftlog.ids import REMOTE_METADATA_TOPIC, parse_uuid
 from raftlog.local.node_files import read_properties
 from raftlog.local.ports import free_ports
 from raftlog.local.processes import raftlog_command, start_process, stop_processes
@@ -52,7 +57,7 @@ def base_port() -> int:
 
 def restore(archive: Path, *arguments: object, status: int = 0) -> Any:
     """Return the report, or the error."""
-    out, err = run_here("--json", "restore", str(archive), "--base-port", str(base_port()), *map(str, arguments), status=status)
+    out, err = run_here("--json", "restore", str(archive), "--base-port", str(base_port()), "--yes", *map(str, arguments), status=status)
     return json.loads(out) if out else err
 
 
@@ -120,6 +125,7 @@ def original(tmp_path_factory: pytest.TempPathFactory) -> Path:
         wait_for_archive(archive, ENDS | {"gone-0": (0, 20)}, groups=1, quotas=1)
         admin.delete_topic("gone")
         wait_for_archive(archive, ENDS)
+        eventually(lambda: len({path.stem for path in archive.glob("orders-*/0/*") if int(path.name[:20]) <= 10}) == 1, "the deletion of segments")
     return archive
 
 
@@ -132,7 +138,18 @@ def content_of(archive: Path) -> dict[Path, int]:
     return {path: path.stat().st_mtime_ns for path in archive.rglob("*")}
 
 
-def test_a_larger_cluster_has_all_and_can_be_restored_again(archive: Path, tmp_path: Path) -> None:
+def rewrite_state(archive: Path, *records: r.MetadataRecord, **head: Any) -> None:
+    """Add records to the newest state, and replace fields of its head."""
+    path = max(archive.glob("raftlog/state/*"))
+    old = at_once(state.decode_state(path.name, path.read_bytes()))
+    path.write_bytes(at_once(state._encode(replace(old.head, **head), [*old.image.snapshot_records(), *records])))
+
+
+def first_records_in(directory: Path) -> list[r.MetadataRecord]:
+    return [r.decode(value) for value in read_bootstrap_checkpoint(OsFiles(), str(directory / "node-1" / "data"))]
+
+
+def test_a_larger_cluster_has_all_and_can_be_restored_again(archive: Path, tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     report = restore(archive, "--dir", tmp_path / "new", "--nodes", 3, "--deleted", "gone")
     assert ends_of(report) == ENDS | {"gone-0": (0, 20)}
     assert [each["source"] for each in report["partitions"]] == ["tiered", "empty", "copy", "excluded", "copy"]
@@ -160,6 +177,7 @@ def test_a_larger_cluster_has_all_and_can_be_restored_again(archive: Path, tmp_p
         eventually(lambda: not list(archive.glob(f"orders-*/0/{0:020d}-*")), "the deletion of a segment of the former cluster")
         again = ENDS | {"orders-0": (200, COUNT + 5), "gone-0": (0, 20)}
         wait_for_archive(archive, again, groups=1)
+        assert "no in-sync or eligible replica" not in caplog.text
     bootstrap = read_bootstrap_checkpoint(OsFiles(), str(tmp_path / "new" / "kit" / "node-1"))
     assert {type(r.decode(value)) for value in bootstrap} == {r.FeatureLevelRecord}
     assert ends_of(restore(archive, "--dir", tmp_path / "third", "--nodes", 1)) == again
@@ -200,7 +218,58 @@ def test_a_gap_is_refused_before_the_takeover(archive: Path, tmp_path: Path) -> 
         assert read(cluster.bootstrap_servers, "orders", 1)[0].offset() == int(third.name[:20])
         send(cluster.bootstrap_servers, "orders", [b"new"])
         wait_for_archive(archive, ENDS | {"orders-0": (int(third.name[:20]), COUNT + 4)})
+    report = restore(archive, "--dir", tmp_path / "later", "--nodes", 1)
+    assert {path.relative_to(archive).with_suffix("").as_posix() for path in (first, second)} <= set(report["unused_segments"])
+    with in_kit(tmp_path / "later") as cluster:
+        known = cluster.call(cluster.node(1).broker.tiering.archive.topic.sync()).partitions.values()
+        assert min(segment.start_offset for remote in known for segment in remote.finished) == int(third.name[:20])
     assert first.exists()
+
+
+def test_a_first_segment_without_its_manifest_is_a_loss_and_is_not_deleted(archive: Path, tmp_path: Path) -> None:
+    (manifest := min(archive.glob("orders-*/0/*.rsm-manifest"))).unlink()
+    assert "not 10: the others are lost" in restore(archive, "--dir", tmp_path / "new", status=1)
+    report = restore(archive, "--dir", tmp_path / "new", "--nodes", 1, "--accept-loss")
+    assert manifest.relative_to(archive).with_suffix("").as_posix() in report["unused_segments"]
+    described = b"".join(path.read_bytes() for path in (tmp_path / "new").glob("node-1/data/__remote_log_metadata-*/*.log"))
+    assert described and parse_uuid(manifest.stem[21:]).bytes not in described
+
+
+def test_a_damaged_newest_state_is_a_loss(archive: Path, tmp_path: Path) -> None:
+    max(archive.glob("raftlog/state/*")).write_bytes(b"junk")
+    before = content_of(archive)
+    assert "An older state is used" in restore(archive, "--dir", tmp_path / "new", status=1) and content_of(archive) == before
+    assert "An older state is used" in restore(archive, "--dry-run", "--accept-loss")["losses"][0]
+
+
+def test_segments_that_kafka_has_added_after_the_state_are_a_loss(archive: Path) -> None:
+    path = max(archive.glob("orders-*/0/*.rsm-manifest"))
+    manifest = json.loads(path.read_text())
+    del manifest["remoteLogSegmentMetadata"]["raftlogChecksums"]
+    path.write_text(json.dumps(manifest))
+    uploaded_ms = manifest["remoteLogSegmentMetadata"]["eventTimestampMs"]
+    rewrite_state(archive, written_ms=uploaded_ms + 1)
+    assert not restore(archive, "--dry-run")["losses"]
+    rewrite_state(archive, written_ms=uploaded_ms - 1)
+    assert "Apache Kafka ran this cluster" in restore(archive, "--dry-run", status=1)["losses"][0]
+
+
+def test_strings_of_a_state_become_no_paths_and_no_other_settings(archive: Path, tmp_path: Path) -> None:
+    settings = {
+        "log.dirs": str(tmp_path / "elsewhere"),
+        "log.listener.name.x\relsewhere=1\r#.cleaner.io.buffer.size": "1",
+        "remote.log.storage.manager.class.path": "elsewhere",
+        "archive.exclude.topics": "tmp,x\nbroker.rack=north",
+    }
+    claim = r.ConfigRecord(resource_type=r.RESOURCE_BROKER, resource_name="", name="archive.claim", value="new")
+    rewrite_state(archive, claim, settings=settings)
+    restore(archive, "--dir", tmp_path / "new", "--nodes", 1, "--read-only")
+    config = tmp_path / "new" / "node-1" / "server.properties"
+    assert "elsewhere" not in config.read_text() and "broker.rack" not in read_properties(config) and claim not in first_records_in(tmp_path / "new")
+    topic_id, replicas = UUID(int=1000), {"replicas": (1,), "isr": (1,), "leader": 1, "leader_epoch": 0, "partition_epoch": 0}
+    rewrite_state(archive, r.TopicRecord(name="../../../x", topic_id=topic_id), r.PartitionRecord(partition_id=0, topic_id=topic_id, **replicas))
+    assert "'../../../x' is not the name of a topic" in restore(archive, "--dir", tmp_path / "other", status=1)
+    assert not list(tmp_path.glob("x*"))
 
 
 def test_a_damaged_copy_and_a_missing_last_segment_are_losses(archive: Path) -> None:
@@ -211,11 +280,27 @@ def test_a_damaged_copy_and_a_missing_last_segment_are_losses(archive: Path) -> 
     assert losses[0].startswith(f"orders-0: it was archived up to offset {COUNT + 2}") and "do not match their checksum" in losses[1]
 
 
-def test_a_topic_that_is_newer_than_the_metadata_comes_back(archive: Path) -> None:
+def test_a_damaged_copy_gives_way_to_an_older_head(tmp_path: Path) -> None:
+    (archive := tmp_path / "archive").mkdir()
+    with mock.patch("raftlog.broker.tiering.copy.GRACE_INTERVALS", 10**6), Cluster(1, {"archive.url": str(archive), **QUICK}) as cluster:
+        cluster.create_topic("prices")
+        for count in (1, 2):
+            send(cluster.bootstrap_servers, "prices", [VALUES[count - 1]])
+            wait_for_archive(archive, {"prices-0": (0, count)})
+    piece = max(archive.glob("raftlog/copies/prices-*/0/*.log"))
+    piece.write_bytes(bytes(piece.stat().st_size))
+    assert "do not match their checksum" in restore(archive, "--dir", tmp_path / "new", status=1)
+    assert ends_of(restore(archive, "--dir", tmp_path / "new", "--nodes", 1, "--accept-loss")) == {"prices-0": (0, 1)}
+    with in_kit(tmp_path / "new") as cluster:
+        send(cluster.bootstrap_servers, "prices", [b"new"])
+        assert values_of(cluster.bootstrap_servers, "prices", 2) == [VALUES[0], b"new"]
+
+
+def test_a_topic_that_is_newer_than_the_metadata_comes_back(archive: Path, tmp_path: Path) -> None:
     shutil.rmtree(archive / "raftlog" / "deleted")
-    for state in sorted(archive.glob("raftlog/state/*"))[:-1]:
-        state.unlink()
-    report = restore(archive, "--dry-run")
+    report = restore(archive, "--dir", tmp_path / "new", "--nodes", 1)
+    own = {each.name: each.value for each in first_records_in(tmp_path / "new") if isinstance(each, r.ConfigRecord) and each.resource_name == "gone"}
+    assert own == {"cleanup.policy": "delete", "retention.ms": "-1", "retention.bytes": "-1"}
     assert ends_of(report)["gone-0"] == (0, 20) and any(line.startswith("gone is newer than") for line in report["notices"])
 
 
@@ -254,25 +339,40 @@ def test_a_killed_restore_does_not_start_and_can_be_repeated(archive: Path, tmp_
         assert "repeat the restore" in restore(archive, "--dir", new, status=1)
     assert "was interrupted" in run_here("up", "--dir", str(new), "--base-port", str(base_port()), "--no-console", status=1)[1]
     assert list(new.glob("node-3/data/prices-0")) + list(new.glob("node-1/data/prices-0")) and not list(new.glob("*/server.properties"))
-    out, _ = run_here("restore", str(archive), "--dir", str(new), "--nodes", "1", "--base-port", str(base_port()))
+    out, _ = run_here("restore", str(archive), "--dir", str(new), "--nodes", "1", "--base-port", str(base_port()), "--yes")
     assert "start with: raftlog up --dir" in out and "3 topics" in out and [path.name for path in new.glob("node-*")] == ["node-1"]
     with in_kit(new) as cluster:
         send(cluster.bootstrap_servers, "prices", [b"new"])
         assert read(cluster.bootstrap_servers, "prices", 21)[-1].leader_epoch() > 4_000_000  # The first attempt has used a gap.
 
 
-def test_a_running_cluster_is_asked_about_and_then_loses_its_archive(tmp_path: Path) -> None:
+def test_a_running_cluster_loses_its_archive_only_on_request(tmp_path: Path) -> None:
     (archive := tmp_path / "archive").mkdir()
     with Cluster(1, {"archive.url": str(archive), "archive.interval.ms": 300_000, **PATIENT}) as cluster:
-        eventually(lambda: list(archive.glob("raftlog/state/*[0-9]")), "a state")
+        eventually(lambda: list(archive.glob("raftlog/state/*[0-9]")) and len(list(archive.glob("raftlog/owners/*"))) > 1, "a state and a renewal")
         options = RestoreOptions(archive=str(archive), directory=tmp_path / "new", base_port=base_port())
-        with pytest.raises(ClientError, match=r"^no$"):
-            restore_cluster(options, confirm=mock.Mock(side_effect=ClientError("no")))
+
+        def renew(progress: Progress) -> None:
+            if "Waiting" in progress.text:
+                with Admin(cluster.bootstrap_servers, timeout_s=WAIT_S) as admin:  # Another period makes a renewal due.
+                    admin.alter_configs("broker", "default", configs={"archive.interval.ms": "299000"})
+
+        with pytest.raises(ClientError, match=r"is using this archive.*--yes$"):
+            restore_cluster(options, on_progress=renew)
         cluster.call(cluster.node(1).broker.tiering.archive.claim.confirm())
         out, err = run_here("restore", str(archive), "--dir", str(tmp_path / "new"), "--base-port", str(base_port()), "--yes")
         assert "has taken over" in out and "may still be running" in err
         with pytest.raises(StoreError, match="taken over by a restore"):
             cluster.call(cluster.node(1).broker.tiering.archive.claim.confirm())
+
+
+def test_a_cluster_that_was_just_lost_is_waited_for(archive: Path, tmp_path: Path) -> None:
+    path = max(archive.glob("raftlog/owners/*"))
+    link = unpack(path.name, path.read_bytes(), owners.Link, version=owners.VERSION)
+    path.write_bytes(pack(replace(link, written_ms=2**50), version=owners.VERSION))  # However slow the test is, this looks recent.
+    with mock.patch("raftlog.local.restore.SILENCE_MS_MIN", 0):
+        out, err = run_here("restore", str(archive), "--dir", str(tmp_path / "new"), "--nodes", "1", "--base-port", str(base_port()))
+    assert "Waiting" in err and "has taken over" in out
 
 
 def test_open_transactions_are_aborted_and_a_group_is_moved_back(tmp_path: Path) -> None:

@@ -22,6 +22,8 @@ from raftlog.environment import ObjectStore, StoredObject
 from raftlog.errors import ObjectMissing, StoreError
 from raftlog.storage.stores.opening import open_url
 from raftlog.testing import Cluster
+from tests.conformance.archive.test_restore import QUICK, ends_of, restore, send, values_of
+from tests.restored import in_kit
 from tests.waiting import WAIT_S, eventually, until
 
 MIB = 2**20
@@ -252,3 +254,21 @@ def test_a_tiered_cluster_on_s3(server: Seaweed, fault: str, caplog: pytest.LogC
 
         everything += str(asyncio.run(contents()))
     assert server.secret not in everything and server.key_id not in everything
+
+
+@pytest.mark.long
+def test_a_cluster_is_restored_from_s3(server: Seaweed, tmp_path: Path) -> None:
+    settings, values = server.settings(f"shop-{uuid4().hex}"), [b"%04d" % number for number in range(50)]
+    arguments = [settings["archive.url"], "--dir", tmp_path / "new", "--nodes", 1, *(f"--set={name}={value}" for name, value in settings.items())]
+    with Cluster(1, settings | QUICK) as cluster:
+        for topic, is_tiered in (("orders", "true"), ("prices", "false")):
+            cluster.create_topic(topic, config={"remote.storage.enable": is_tiered})
+            send(cluster.bootstrap_servers, topic, values)
+        ends = {"orders-0": (0, 50), "prices-0": (0, 50)}
+        eventually(lambda: ends_of(restore(*arguments, "--dry-run")) == ends, "the archive", ignoring=AssertionError)
+    report = restore(*arguments)
+    assert [each["source"] for each in report["partitions"]] == ["tiered", "copy"] and server.secret not in str(report)
+    with in_kit(tmp_path / "new") as cluster:
+        for topic in ("orders", "prices"):
+            send(cluster.bootstrap_servers, topic, [b"new"])
+            assert values_of(cluster.bootstrap_servers, topic, 51) == [*values, b"new"]

@@ -16,11 +16,13 @@ from raftlog.core.tiering.objects import INDEXES, LOG, MANIFEST, Indexes, encode
 from raftlog.core.tiering.segments import RemoteName, RemoteSegment
 from raftlog.errors import StoreError
 from raftlog.restore.metadata import NewTopic, numbers_after, place
-from raftlog.restore.segments import SegmentReader, Segments
+from raftlog.restore.partitions import RestoredPartition
+from raftlog.restore.segments import Retention, SegmentReader, Segments
 from raftlog.slices import at_once
 from raftlog.storage.stores.directory import DirectoryStore
 
 NAME = RemoteName("orders", UUID(int=1000), 0)
+NO_RETENTION = Retention()
 
 
 def put(root: Path, start: int, end: int, history: dict[int, int] = {0: 0}) -> Path:  # noqa: B006
@@ -36,14 +38,14 @@ def put(root: Path, start: int, end: int, history: dict[int, int] = {0: 0}) -> P
     return path
 
 
-def read(root: Path, start_offset: int = 0) -> tuple[tuple[int, int] | None, Segments]:
+def read(root: Path, start_offset: int = 0, retention: Retention = NO_RETENTION) -> tuple[tuple[int, int] | None, Segments]:
     async def work() -> Segments:
         reader = SegmentReader(store := DirectoryStore(str(root)))
         async for stored in store.list(""):
             reader.note(stored)
         for item in reader.unread([NAME]):
             await reader.read_manifest(*item)
-        found = await reader.segments_of(NAME, start_offset=start_offset)
+        found = await reader.segments_of(NAME, start_offset=start_offset, retention=retention)
         await store.close()
         return found
 
@@ -58,7 +60,7 @@ def test_segments_may_overlap_and_an_unfinished_one_is_ignored(tmp_path: Path) -
     unfinished.with_suffix(MANIFEST).unlink()
     offsets, found = read(tmp_path, 3)
     assert (offsets, found.losses, found.notices, len(found.whole)) == ((3, 30), [], [], 4)
-    assert [tmp_path / key_of(NAME, segment) for segment in found.unfinished] == [unfinished]
+    assert [tmp_path / key for key in RestoredPartition(NAME, found, None, lineage=found.lineage).unused_keys] == [unfinished]
 
 
 @pytest.mark.parametrize("epoch", [1, 2_000_001])
@@ -94,10 +96,13 @@ def test_what_lies_below_the_start_is_not_missed(tmp_path: Path) -> None:
     assert (offsets, found.losses) == ((40, 50), [])
 
 
-def test_missing_first_segments_are_mentioned(tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    ("retention", "is_loss"), [(NO_RETENTION, True), (Retention(1000, 100, 400), True), (Retention(1000, -1, 900), False), (Retention(-1, 4), False)]
+)
+def test_missing_first_segments_are_a_loss_unless_the_retention_explains_it(tmp_path: Path, retention: Retention, is_loss: bool) -> None:
     put(tmp_path, 20, 30)
-    offsets, found = read(tmp_path, 5)
-    assert (offsets, found.losses) == ((20, 30), []) and "begin at offset 20, not 5" in found.notices[0]
+    offsets, found = read(tmp_path, 5, retention)
+    assert offsets == (20, 30) and bool(found.losses) is is_loss and "begin at offset 20, not 5" in (found.losses + found.notices)[0]
 
 
 @pytest.mark.parametrize(

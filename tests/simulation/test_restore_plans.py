@@ -1,0 +1,121 @@
+"""What a restore would make of the archive of a cluster that is lost at a bad moment. Under the virtual clock."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+from unittest import mock
+from uuid import UUID
+
+from raftlog.broker.tiering import copy as copying
+from raftlog.core.tiering.copies import COPIES
+from raftlog.core.tiering.progress import PROGRESS
+from raftlog.ids import GROUP_METADATA_TOPIC, REMOTE_METADATA_TOPIC
+from raftlog.protocol.batches import decode_records
+from raftlog.protocol.messages import ApiKey
+from raftlog.restore.groups import MovedGroup
+from raftlog.restore.metadata import NewTopic
+from raftlog.restore.plan import Plan, make_plan
+from raftlog.restore.report import Findings, findings_of
+from raftlog.restore.survey import Surveyor
+from raftlog.restore.topics import Selection
+from raftlog.testing.simulation.memory_store import StoreFault
+from tests.simulation.cluster.groups import commit_offsets
+from tests.simulation.cluster.tiering.scenes import BATCH_BYTES, TOPIC, Scene, on_stage
+from tests.simulation.test_archived_copies import INTERVAL_S, PLAIN, SCHEMAS, newest, put
+
+WRITES = ("put", "create")
+
+
+async def planned(scene: Scene, folder: Path, *, generation: int = 2) -> tuple[Plan, Findings]:
+    settings = scene.cluster.nodes[1].settings
+    survey = await Surveyor(scene.store.client(), folder, Selection(), settings, node_count=1, keeps_all=True, on_progress=lambda _: None).survey()
+    plan = make_plan(survey, NewTopic(REMOTE_METADATA_TOPIC, UUID(int=99), (1,), {}), generation=generation, now_ms=0)
+    return plan, findings_of(survey, plan, survey.state.image, [])
+
+
+async def commit(scene: Scene, offset: int) -> None:
+    for _ in range(100):
+        if not await commit_offsets(scene, "g", {(TOPIC, 0): offset}):
+            return
+        await asyncio.sleep(0.1)
+    raise AssertionError("no coordinator answers")
+
+
+@on_stage()
+async def test_a_group_does_not_keep_its_offset_for_the_next_topic_of_that_name(scene: Scene, tmp_path: Path) -> None:
+    await scene.create()
+    await scene.write(2)
+    await commit(scene, 2)
+    await asyncio.sleep(INTERVAL_S)
+    scene.store.set_fault(StoreFault.DOWN, only=lambda method, key: method in WRITES and key.startswith(COPIES + GROUP_METADATA_TOPIC))
+    await scene.ask_anyone(ApiKey.DELETE_TOPICS, {"topics": [{"name": TOPIC}], "timeout": 9000})
+    await scene.create()
+    await scene.write(3)
+    await asyncio.sleep(INTERVAL_S)
+    assert (await planned(scene, tmp_path))[1].moved_groups == [MovedGroup("g", TOPIC, 0, 2, 0, "recreated")]
+    scene.store.set_fault(None)
+    await commit(scene, 1)
+    await asyncio.sleep(3 * INTERVAL_S)
+    _, findings = await planned(scene, tmp_path)
+    assert (findings.moved_groups, findings.counts["groups"]) == ([], 1)
+
+
+@on_stage()
+async def test_segments_count_until_the_first_copy_has_caught_up(scene: Scene, tmp_path: Path) -> None:
+    await scene.create(local_retention_bytes=-2)
+    await scene.write(9)
+    await scene.until_uploaded()
+    await commit(scene, 0)
+    await scene.delete_records(1)
+    scene.store.set_fault(StoreFault.DOWN, only=lambda method, key: method in WRITES and key.startswith(COPIES + TOPIC) and bool(newest(scene)))
+    with mock.patch.multiple(copying, SMALL_BYTES=BATCH_BYTES, PIECE_BYTES=BATCH_BYTES):
+        await scene.configure(remote_storage_enable="false", remote_log_delete_on_disable="true")
+        await asyncio.sleep(2 * INTERVAL_S)
+    assert newest(scene).end_offset < 9
+    _, findings = await planned(scene, tmp_path)
+    assert [(each.source, each.start, each.end) for each in findings.partitions] == [("tiered", 1, 9)] and not findings.losses
+    assert any("gets remote.storage.enable=true" in notice for notice in findings.notices)
+    assert findings.moved_groups == [MovedGroup("g", TOPIC, 0, 0, 1, "start")]
+    await scene.configure(cleanup_policy="compact")
+    await asyncio.sleep(INTERVAL_S)
+    _, findings = await planned(scene, tmp_path)
+    assert "only its segments reach offset 8" in findings.losses[0] and len(findings.unused_segments) == len(scene.segments()) > 0
+
+
+@on_stage()
+async def test_each_restore_from_one_copy_skips_other_schema_ids(scene: Scene, tmp_path: Path) -> None:
+    await scene.ask_anyone(ApiKey.CREATE_TOPICS, {"topics": [{"name": SCHEMAS, "num_partitions": 1, "replication_factor": 1}], "timeout": 5000})
+    await scene.create(**PLAIN)
+    await put(scene, b"junk", b"junk", SCHEMAS)
+    await asyncio.sleep(INTERVAL_S)
+    for generation, last_id in ((2, b"10000"), (3, b"20000")):
+        (gap,) = decode_records((await planned(scene, tmp_path, generation=generation))[0].schemas[0].gap)
+        assert b"SkippedUpTo" + last_id in gap.value
+
+
+@on_stage()
+async def test_a_partition_that_has_archived_nothing_is_complete_until_its_election(scene: Scene, tmp_path: Path) -> None:
+    """An open transaction at its start holds back all records in the same way."""
+    await asyncio.sleep(INTERVAL_S)
+    scene.store.set_fault(StoreFault.DOWN, only=lambda method, key: method in WRITES and key.startswith(TOPIC))
+    before_ms = scene.tiering(1).archive.clock.wall_ms()
+    await scene.create()
+    await scene.write(1)
+    after_ms = scene.tiering().archive.clock.wall_ms()
+    await asyncio.sleep(INTERVAL_S)
+    _, findings = await planned(scene, tmp_path)
+    assert findings.partitions[0].end == 0 and before_ms <= findings.complete_ms <= after_ms
+
+
+@on_stage()
+async def test_partitions_without_a_time_are_named(scene: Scene, tmp_path: Path) -> None:
+    await scene.create(partitions=2, **PLAIN)
+    await scene.write(1)
+    await asyncio.sleep(INTERVAL_S)
+    scene.store.set_fault(StoreFault.DOWN, only=lambda method, _: method in WRITES)
+    await asyncio.sleep(1)
+    for key in [key for key in scene.store.objects if key.startswith(PROGRESS)]:
+        del scene.store.objects[key]
+    _, findings = await planned(scene, tmp_path)
+    assert findings.complete_ms is None and "1 partition, such as events-1. The others are complete until 20" in findings.notices[0]
