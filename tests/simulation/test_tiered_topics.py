@@ -7,16 +7,18 @@ import contextvars
 
 import pytest
 
+from raftlog.broker.tiering.remote_files import Source
 from raftlog.core.coordinators.share.records import SharePartition
 from raftlog.errors import ErrorCode
 from raftlog.ids import TopicPartition
-from raftlog.protocol.batches import decode_records
+from raftlog.protocol.batches import decode_records, iterate_batches
 from raftlog.protocol.messages import ApiKey
 from raftlog.testing.simulation.memory_store import StoreFault
 from raftlog.testing.simulation.virtual_time import OWNER
 from tests.simulation.cluster.clients import EARLIEST
 from tests.simulation.cluster.share_workers import REJECT
 from tests.simulation.cluster.tiering.scenes import BATCH_BYTES, BROKER_CONFIGS, GROUP_CONFIGS, T0, TOPIC, Scene, on_stage
+from tests.unit.storage.storage_helpers import read_whole
 
 NEWEST, EARLIEST_LOCAL, LATEST_TIERED, EARLIEST_PENDING = -3, -4, -5, -6
 QUIET_S = 5.0  # Longer than `archive.interval.ms`, and than several checks of the retention.
@@ -224,3 +226,33 @@ async def test_a_share_group_reads_the_archive_and_its_dead_letters_wait_for_it(
     await scene.until(lambda: (log := node.logs.get(TopicPartition("dlq.jobs", 0))) and log.log_end_offset == 2)
     letters = await node.logs.get(TopicPartition("dlq.jobs", 0)).read_cold(0, size_bytes_max=1 << 20, end_offset=2, minimum_one_batch=True)
     assert [(record.offset, record.value) for record in decode_records(letters)] == scene.written
+
+
+@on_stage()
+async def test_a_transaction_that_compaction_has_removed_is_not_open_in_the_archive(scene: Scene) -> None:
+    async def fill(count: int) -> None:
+        for _ in range(count):
+            await scene.write(1, key=b"%d" % len(scene.written))
+
+    async def abort_after(count: int) -> bool:
+        await producer.write(TOPIC, 0, [(b"key", b"aborted")])
+        await fill(count)
+        return False
+
+    await scene.create(remote_storage_enable="false", cleanup_policy="compact", delete_retention_ms=0, min_cleanable_dirty_ratio=0)
+    producer = scene.transactional("shop")
+    await fill(1)
+    await producer.transact(lambda: abort_after(7))
+    await fill(4)
+    await producer.transact(lambda: abort_after(0))  # A producer's last marker stays.
+    for _ in range(3):
+        await fill(4)
+        await asyncio.sleep(QUIET_S)
+    assert [
+        header.base_offset for header, _ in iterate_batches(await read_whole(scene.log())) if header.producer_id >= 0 and header.record_count
+    ] == [15]
+    await scene.configure(remote_storage_enable="true", cleanup_policy="delete")
+    await scene.until_remote()
+    tiering = scene.tiering()
+    (remote,) = tiering.archive.topic.catalog.partitions.values()
+    assert {await tiering.files.oldest_open(Source.of(remote.name, segment)) for segment in remote.finished} <= {None, 14}

@@ -8,7 +8,7 @@ from raftlog.broker.replication.partition import Partition
 from raftlog.core.replication.leader import LeaderState
 from raftlog.core.tiering.catalog import Catalog
 from raftlog.core.tiering.retention import PARTS_PER_SLICE
-from raftlog.core.tiering.segments import RemoteName, RemotePartition, RemoteSegment
+from raftlog.core.tiering.segments import RemoteName, RemotePartition
 from raftlog.core.tiering.status import Stored
 from raftlog.core.tiering.waiting import Waiting
 from raftlog.ids import NO_TIMESTAMP, Offset
@@ -27,7 +27,6 @@ class Tier:
         self.partition = partition
         self.name = remote_name(partition)
         self.copied_end: Offset = 0  # The archive has all local records below it.
-        self.last_segment: RemoteSegment | None = None  # It ends there.
         self.committed = Waiting(now_ms)
         self.stable = Waiting(None)  # A restarted broker can't know how long records have waited, so it uploads them at once.
         self.retries: dict[str, tuple[int, int]] = {}  # For each kind of work: its failures in a row, and the monotonic time of the next attempt.
@@ -47,12 +46,12 @@ class Tier:
         while True:
             remote, log = catalog.of(self.name), self.partition.log
             if self._basis != self._state(remote) or self.copied_end < log.log_start_offset:
-                self._basis, self.copied_end, self.last_segment = self._state(remote), log.log_start_offset, None
+                self._basis, self.copied_end = self._state(remote), log.log_start_offset
             for _ in range(PARTS_PER_SLICE):
                 part = remote.part_at(self.copied_end, log.epochs, end_offset=self.partition.high_watermark, is_whole=True)
                 if part is None:
                     return
-                self.copied_end, self.last_segment = part.end_offset, part.segment
+                self.copied_end = part.end_offset
             await asyncio.sleep(0)
 
     def is_pending(self, leading: LeaderState | None) -> bool:

@@ -127,15 +127,27 @@ class Uploads:
             end_offset = min(stable_offset, *bases[bisect_right(bases, end_offset) :][:1], log.log_end_offset)
 
     async def _producers_at(self, tier: Tier, log: Log, offset: Offset) -> ProducerStates:
-        """In the middle of a local segment, the last upload's snapshot saves reading that segment from its start."""
-        if tier.last_segment is not None and tier.last_segment.end_offset == offset != log.segments.holding(offset).base_offset:
-            source = Source.of(tier.name, tier.last_segment)
+        """In the middle of a local segment, the last upload's snapshot saves reading that segment from its start.
+
+        It also knows better which transactions are open: compaction may have removed one of a local snapshot, with its marker.
+        """
+        local = await _local_producers(log, offset) if offset == log.segments.holding(offset).base_offset else None
+        if local is not None and not local.transactions.starts:
+            return local
+        if offset <= log.earliest_offset:
+            return ProducerStates()
+        if (before := self._archive.topic.catalog.of(tier.name).part_at(offset - 1, log.epochs, end_offset=offset, is_whole=True)) is not None:
+            source = Source.of(tier.name, before.segment)
             with suppress(ObjectDamaged, ObjectMissing):
                 return await self._files.producers(source, await self._files.indexes(source))
-        producers = await log.producers_at(offset)
-        if producers is None:
-            raise RangeChanged(f"{log.topic_partition} has changed")
-        return producers
+        return await _local_producers(log, offset) if local is None else local
+
+
+async def _local_producers(log: Log, offset: Offset) -> ProducerStates:
+    producers = await log.producers_at(offset)
+    if producers is None:
+        raise RangeChanged(f"{log.topic_partition} has changed")
+    return producers
 
 
 def _is_delayed(config: TopicConfig, *, newest_ms: int, later_bytes: Callable[[], int], now_ms: int) -> bool:
