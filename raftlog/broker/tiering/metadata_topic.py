@@ -24,8 +24,9 @@ from raftlog.core.tiering.segments import RemoteName
 from raftlog.environment import Clock
 from raftlog.errors import ErrorCode, RaftlogError, StoreError, error_for
 from raftlog.ids import NO_NODE, REMOTE_METADATA_TOPIC, LeaderEpoch, NodeId, Offset
-from raftlog.protocol.apis import ApiKey
+from raftlog.protocol.apis import API_VERSIONS, ApiKey
 from raftlog.protocol.batches import Record, encode_batch, iterate_headers
+from raftlog.protocol.schemas import api_message
 from raftlog.slices import in_slices
 
 REQUEST_TIMEOUT_MS: Final = 10_000
@@ -48,6 +49,7 @@ class MetadataTopic:
         self._compared: dict[int, LeaderEpoch] = {}  # The leaders that are known to have the records of the catalog.
         self._next: asyncio.Future[str | None] | None = None  # The sync that has not begun yet. Its result is its error.
         self._reading = OccasionalWork(self._serve_syncs, f"reading {REMOTE_METADATA_TOPIC}")
+        _load_schemas()
 
     async def sync(self) -> Catalog:
         """Return the catalog once it has all records that were committed before this call. Raises StoreError."""
@@ -134,8 +136,8 @@ class MetadataTopic:
     async def _fetch(self, topic: Topic, index: int, position: Position, *, size_bytes_max: int = FETCH_BYTES) -> Any:
         item = {"partition": index, "current_leader_epoch": topic.partitions[index].leader_epoch, "partition_max_bytes": size_bytes_max}
         item |= {"fetch_offset": position.offset, "last_fetched_epoch": position.epoch}
-        fields = {"replica_id": NO_NODE, "max_wait": 0, "min_bytes": 0, "max_bytes": size_bytes_max, "isolation_level": 0}
-        topics = [{"topic": topic.name, "topic_id": topic.topic_id, "partitions": [item]}]
+        fields = {"max_wait": 0, "min_bytes": 0, "max_bytes": size_bytes_max, "isolation_level": 0}
+        topics = [{"topic_id": topic.topic_id, "partitions": [item]}]  # A field of older versions would make this node load all their schemas.
         return _check(await self._request(_leader(topic, index), ApiKey.FETCH, {**fields, "topics": topics})).responses[0].partitions[0]
 
     async def _has_batch(self, topic: Topic, index: int, position: Position) -> bool:
@@ -177,6 +179,13 @@ class MetadataTopic:
         self._next.set_result("this broker is stopping")
         if self.catalog.record_count != self.snapshots.saved_count:
             await self.snapshots.save(self.catalog)
+
+
+def _load_schemas() -> None:
+    """Load the schemas of our requests before the node serves clients. Later that would hold the event loop for more than 10 ms."""
+    for api_key in (ApiKey.LIST_OFFSETS, ApiKey.FETCH, ApiKey.PRODUCE):
+        api_message(api_key, True).version(API_VERSIONS[api_key][1])
+    api_message(ApiKey.PRODUCE, True).default_of(("topic_data",), "name")
 
 
 def _leader(topic: Topic, index: int) -> NodeId:
