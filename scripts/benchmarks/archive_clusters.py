@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import shutil
 import struct
+import sys
 import tempfile
 import time
 from collections.abc import Iterator, Mapping
@@ -16,6 +17,7 @@ from typing import Final
 from clusters.local_cluster import LocalCluster, running_cluster
 
 from benchmarks.client import CORRELATION_ID_AT, SAMPLE_TIMEOUT_S, admin_of, pipelined
+from benchmarks.holds import LOGGED_MS_MIN, Holds
 from benchmarks.load import error_at, produce_frame
 from benchmarks.measures import Measure
 from raftlog.client.errors import ClientError
@@ -28,6 +30,9 @@ SEGMENT_BYTES: Final = 64 * 2**20
 SPARE_BYTES: Final = 2 * 10**9  # This much of the disk stays free.
 POLL_S: Final = 0.05  # Each question costs the node CPU time.
 TIMEOUT_S: Final = 5 * SAMPLE_TIMEOUT_S
+HOLD_MS_MAX: Final = 10
+HOLD: Final = (f"  longest hold of the event loop, {LOGGED_MS_MIN} for any shorter one", "ms", f"< {HOLD_MS_MAX} ms")
+QUICK_CLAIM: Final = {"archive.interval.ms": "5000"}  # After a start, a node may write to the archive within two seconds.
 SETTINGS: Final = {
     "archive.exclude.topics": "*",  # Only tiered topics are archived.
     "archive.deleted.topics.retention.ms": "0",
@@ -81,6 +86,13 @@ def archiving(place: Path, store: Mapping[str, str], kind: type[LocalCluster] = 
         except ClientError as error:
             problems = [line for line in cluster.nodes[1].log.read_text(errors="replace").splitlines() if "ERROR" in line]
             raise ClientError("; node 1 has logged: ".join([str(error), *problems[-1:]])) from None
+
+
+def longest_ms(holds: Holds) -> float:
+    hold_ms, where = holds.longest()
+    if hold_ms >= HOLD_MS_MAX:
+        print(f"  the event loop was held for {hold_ms:.0f} ms, mostly by {where}", file=sys.stderr, flush=True)
+    return hold_ms
 
 
 def restart(cluster: LocalCluster) -> None:

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from pathlib import Path
 from typing import Final
 
 from clusters.local_cluster import LocalCluster, memory_bytes, running_cluster, wait_until
@@ -12,6 +13,7 @@ from clusters.local_cluster import LocalCluster, memory_bytes, running_cluster, 
 from benchmarks import archive_clusters as steps
 from benchmarks.archive_clusters import SEGMENT_BYTES, Plan
 from benchmarks.client import admin_of
+from benchmarks.holds import Holds, WatchedCluster
 from benchmarks.measures import MEBIBYTE
 from benchmarks.shared import pids_of
 from raftlog.client.errors import ClientError
@@ -31,38 +33,44 @@ REPLACED_SEGMENTS: Final = 100  # Two of them stay on the disk.
 
 
 def start_and_memory(plan: Plan) -> None:
-    with plan.place() as place, running_cluster(1, directory=place) as cluster:
+    with plan.place() as place, running_cluster(1, WatchedCluster, directory=place) as cluster:
         with admin_of(cluster) as admin:
             admin.create_topic(TOPIC, partitions=PARTITIONS)
         _starts(plan, cluster, "without an archive", runs=plan.runs)
-    with plan.place() as place, steps.archiving(place, steps.in_directory(place)) as cluster:
+    with plan.place() as place, steps.archiving(place, steps.in_directory(place) | steps.QUICK_CLAIM, WatchedCluster) as cluster:
         with admin_of(cluster) as admin:
             admin.create_topic(TOPIC, partitions=PARTITIONS, configs={"remote.storage.enable": "true", "retention.ms": -1})
             admin.find_offsets(TOPIC, at="latest-tiered")
         _starts(plan, cluster, "with an empty archive", runs=plan.runs)
         _add_segments(cluster, plan.segment_count)
         name = f"with {plan.segment_count:,} remote segments"
-        _starts(plan, cluster, f"{name}, without the snapshot", runs=1, has_snapshot=False)
+        own, shared = cluster.nodes[1].directory / DATA_DIRECTORY / SNAPSHOT_FILE, place / "archive" / SNAPSHOT_KEY
+        _starts(plan, cluster, f"{name}, if all their snapshots are lost", runs=1, lost=(own, shared))
+        wait_until(shared.exists, what="the snapshot in the archive", timeout_s=steps.TIMEOUT_S)
+        _starts(plan, cluster, f"{name} that it has never seen", runs=plan.runs, lost=(own,), has_targets=True)
         _starts(plan, cluster, name, runs=plan.runs, has_targets=True)
 
 
-def _starts(plan: Plan, cluster: LocalCluster, name: str, *, runs: int, has_snapshot: bool = True, has_targets: bool = False) -> None:
+def _starts(plan: Plan, cluster: LocalCluster, name: str, *, runs: int, lost: Sequence[Path] = (), has_targets: bool = False) -> None:
     """A node answers a question about the archive only when it knows all remote segments."""
     ready = plan.row(f"start of a node {name}", "s")
     knows = plan.row("  until it answers about the archive", "s", "< 2 s more" * has_targets)
     memory = plan.row("  memory (RSS)", "MiB", "< 100 MiB more" * has_targets)
+    hold = plan.row(*steps.HOLD) if has_targets else []
     for _ in range(runs):
         cluster.stop()
-        if not has_snapshot:
-            (cluster.nodes[1].directory / DATA_DIRECTORY / SNAPSHOT_FILE).unlink(missing_ok=True)
+        for path in lost:
+            path.unlink(missing_ok=True)
         began_s = time.monotonic()
         cluster.start()
         cluster.wait_ready()
         ready.append(time.monotonic() - began_s)
+        holds = Holds(cluster)
         with admin_of(cluster, timeout_s=steps.TIMEOUT_S) as admin:
             admin.find_offsets([(TOPIC, 0)], at="latest-tiered")
         knows.append(time.monotonic() - began_s)
         time.sleep(REST_S)
+        hold.append(steps.longest_ms(holds))
         memory.append(memory_bytes(*pids_of(cluster)) / MEBIBYTE)
 
 

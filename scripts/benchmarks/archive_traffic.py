@@ -4,44 +4,60 @@ from __future__ import annotations
 
 import contextlib
 import os
+import shutil
 import socket
+import statistics
 import struct
+import subprocess
 import sys
+import tempfile
 import threading
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
+from pathlib import Path
 from typing import Final
 
 from clusters import seaweed
 from clusters.kafka_cluster import TieredKafkaCluster
-from clusters.local_cluster import HOST, LocalCluster, cpu_s
+from clusters.local_cluster import HOST, LocalCluster, cpu_s, wait_until
 from confluent_kafka import Producer
 
 from benchmarks import archive_clusters as steps
-from benchmarks.archive_clusters import BATCH_RECORDS, RECORD_BYTES, SEGMENT_BYTES, Plan
+from benchmarks.archive_clusters import BATCH_RECORDS, HOLD, RECORD_BYTES, SEGMENT_BYTES, Plan, longest_ms
 from benchmarks.client import SAMPLE_TIMEOUT_S, admin_of
 from benchmarks.cold_reading import LINGERS_MS, NEW, p99_ms
-from benchmarks.holds import LOGGED_MS_MIN, Holds, WatchedCluster
+from benchmarks.holds import Holds, WatchedCluster
 from benchmarks.load import Target, drive
 from benchmarks.measures import MEBIBYTE
 from benchmarks.reading import FETCH_BYTES, connect, fetch, fetch_frame
 from benchmarks.shared import pids_of
 from raftlog.client.errors import ClientError
-from raftlog.local.node_files import edit_properties
+from raftlog.local.node_files import DATA_DIRECTORY, edit_properties
 from raftlog.local.ports import free_ports
 
 DELAY_S: Final = 0.05
 JVM_WARM_UP_RUNS: Final = 2
-HOLD_MS_MAX: Final = 10
-HOLD: Final = (f"  longest hold of the event loop, {LOGGED_MS_MIN} for any shorter one", "ms", f"< {HOLD_MS_MAX} ms")
 ERROR_AT: Final = 32  # In a response of Fetch v11 with its length, without the name of the topic.
 RECORDS_SIZE_AT: Final = ERROR_AT + 34
 EMPTY_FETCHES_MAX: Final = 40  # In a row. Each may wait for half a second.
 MAXIMAL_RATE_S: Final = 1.0
 LATENCY_S: Final = 4.0
 IN_FLIGHT: Final = 5  # The default of Java's producer.
+PLAIN, TIERED, COPIED = LOADS = ("plain", "tiered", "copied")
+# The control does the least that any upload to a directory does, and as often as a node looks for work.
+COPIER: Final = """
+import os, pathlib, shutil, sys, time
+source, target = map(pathlib.Path, sys.argv[1:])
+print(flush=True)
+while True:
+    for path in sorted(source.glob("*.log"))[:-1]:
+        if not (target / path.name).exists():
+            with open(shutil.copy(path, target), "rb") as file:
+                os.fsync(file.fileno())
+    time.sleep(0.5)
+"""
 
 
 # --- Uploads and reads ---
@@ -81,13 +97,6 @@ def _note(rows: Sequence[list[float]], values: Sequence[float], *, run: int) -> 
         samples += [value] * (run >= 0)
 
 
-def _longest_ms(holds: Holds) -> float:
-    hold_ms, where = holds.longest()
-    if hold_ms >= HOLD_MS_MAX:
-        print(f"  the event loop was held for {hold_ms:.0f} ms, mostly by {where}", file=sys.stderr, flush=True)
-    return hold_ms
-
-
 def _upload(plan: Plan, store: str, cluster: LocalCluster) -> dict[int, str]:
     """Fill and tier a topic for each run, and return them."""
     rows = _rows(plan, "upload", cluster, (f"upload to {store}", "MiB per CPU s", "> 100"), ("  by the clock", "MiB/s", ""))
@@ -100,7 +109,7 @@ def _upload(plan: Plan, store: str, cluster: LocalCluster) -> dict[int, str]:
                 os.fsync(file.fileno())
         holds, before_s, began_s = Holds(cluster), cpu_s(pid), time.monotonic()
         size_mib = steps.tier(cluster, topic) / MEBIBYTE
-        _note(rows, (size_mib / max(cpu_s(pid) - before_s, 0.01), size_mib / (time.monotonic() - began_s), _longest_ms(holds)), run=run)
+        _note(rows, (size_mib / max(cpu_s(pid) - before_s, 0.01), size_mib / (time.monotonic() - began_s), longest_ms(holds)), run=run)
     return topics
 
 
@@ -113,7 +122,7 @@ def _read(plan: Plan, store: str, cluster: LocalCluster, topics: Mapping[int, st
     for run, topic in topics.items():
         holds, before_s, began_s = Holds(cluster), cpu_s(pid), time.monotonic()
         size_mib = read_to(cluster.nodes[1].port, topic, ends[topic]) / MEBIBYTE
-        _note(rows, (size_mib / (time.monotonic() - began_s), size_mib / max(cpu_s(pid) - before_s, 0.01), _longest_ms(holds)), run=run)
+        _note(rows, (size_mib / (time.monotonic() - began_s), size_mib / max(cpu_s(pid) - before_s, 0.01), longest_ms(holds)), run=run)
 
 
 def read_to(port: int, topic: str, end_offset: int) -> int:
@@ -167,49 +176,73 @@ def delaying_proxy(target_port: int) -> Iterator[int]:
 
 
 def latency(plan: Plan) -> None:
-    """Each load has a new topic, which is deleted afterwards."""
+    """A p99 varies much, so there are more rounds than runs. Each has the three loads, and begins with another one."""
     with plan.place(10 * 10**9) as place, steps.archiving(place, steps.in_directory(place), WatchedCluster) as cluster:
         steps.create(cluster, NEW, {})
-        with _loaded_topic(cluster, "maximal", is_tiered=False) as target:
-            driven = drive([target], seconds=MAXIMAL_RATE_S, in_flight=IN_FLIGHT, records=BATCH_RECORDS, record_bytes=RECORD_BYTES)
-        rate_per_s = driven.requests / driven.seconds / 4
+        maximal_per_s = []
+        for run in range(plan.runs):
+            with _loaded_topic(cluster, PLAIN, run) as target:
+                driven = drive([target], seconds=MAXIMAL_RATE_S, in_flight=IN_FLIGHT, records=BATCH_RECORDS, record_bytes=RECORD_BYTES)
+            maximal_per_s.append(driven.requests / driven.seconds)
+        rate_per_s = statistics.median(maximal_per_s) / 4
         plan.row("a quarter of the maximal rate of writes", "MiB/s").append(rate_per_s * len(steps.batch_of(BATCH_RECORDS)) / MEBIBYTE)
         rows = []
         for linger_ms in LINGERS_MS:
             rows += [plan.row(f"  p99 of a producer with linger.ms={linger_ms} during uploads", "ms"), plan.row("    without uploads", "ms")]
             rows.append(plan.row("    with them, divided by without", "times", "< 1.2"))
+            rows.append(plan.row("    control: while another process copies the segments, divided by without", "times"))
         rows += [plan.row("  uploaded before the load ended", "%"), plan.row(*HOLD)]
         own = {"bootstrap.servers": cluster.bootstrap_servers, "acks": 1, "log_level": 2}
         producers = [Producer(own | {"linger.ms": linger_ms}) for linger_ms in LINGERS_MS]
         for producer in producers:  # It connects.
             producer.produce(NEW, b"", partition=0)
             producer.flush(SAMPLE_TIMEOUT_S)
-        for run in range(plan.runs):
-            without, _, _ = _under_load(cluster, producers, f"plain{run}", rate_per_s, is_tiered=False)
-            during, share, hold_ms = _under_load(cluster, producers, f"tiered{run}", rate_per_s, is_tiered=True)
-            compared = (value for pair in zip(during, without, strict=True) for value in (*pair, pair[0] / pair[1]))
-            _note(rows, (*compared, 100 * share, hold_ms), run=run)
+        for run in range(2 * plan.runs + 1):
+            order = (LOADS * 2)[run % len(LOADS) :][: len(LOADS)]
+            found = {kind: _under_load(cluster, producers, kind, plan.runs + run, rate_per_s) for kind in order}
+            p99s_ms = zip(*(found[kind][0] for kind in LOADS), strict=True)
+            compared = (value for plain, tiered, copied in p99s_ms for value in (tiered, plain, tiered / plain, copied / plain))
+            _note(rows, (*compared, *found[TIERED][1:]), run=run)
 
 
 @contextlib.contextmanager
-def _loaded_topic(cluster: LocalCluster, topic: str, *, is_tiered: bool) -> Iterator[Target]:
-    steps.create(cluster, topic, {"segment.bytes": SEGMENT_BYTES, "remote.storage.enable": str(is_tiered).lower()})
-    yield Target(cluster.nodes[1].port, topic, 0)
+def _loaded_topic(cluster: LocalCluster, kind: str, run: int) -> Iterator[Target]:
+    """Yield a new topic. Afterwards, delete all of it at once, so that this disturbs no other load."""
+    topic, place = f"{kind}{run}", cluster.directory.parent
+    steps.create(cluster, topic, {"segment.bytes": SEGMENT_BYTES, "remote.storage.enable": str(kind == TIERED).lower()})
+    data = cluster.nodes[1].directory / DATA_DIRECTORY
+    with _copying(data / f"{topic}-0", place) if kind == COPIED else contextlib.nullcontext():
+        yield Target(cluster.nodes[1].port, topic, 0)
     with admin_of(cluster) as admin:
         admin.delete_topic(topic)
-    deadline_s = time.monotonic() + SAMPLE_TIMEOUT_S
-    while any(cluster.directory.glob(f"*/*/{topic}-*")) and time.monotonic() < deadline_s:
-        time.sleep(steps.POLL_S)
+    wait_until(lambda: not any(data.glob(f"{topic}-*")), what=f"{topic} to be deleted", timeout_s=steps.TIMEOUT_S)
+    for folder in (place / "archive").glob(f"{topic}-*"):  # The node would do it a minute later.
+        shutil.rmtree(folder, ignore_errors=True)
 
 
-def _under_load(
-    cluster: LocalCluster, producers: Sequence[Producer], topic: str, rate_per_s: float, *, is_tiered: bool
-) -> tuple[list[float], float, float]:
-    """Return the p99 of each producer, the share of the load that was uploaded meanwhile, and the longest hold."""
-    with _loaded_topic(cluster, topic, is_tiered=is_tiered) as target, ThreadPoolExecutor(1 + len(producers)) as threads:
+@contextlib.contextmanager
+def _copying(source: Path, place: Path) -> Iterator[None]:
+    with (
+        tempfile.TemporaryDirectory(dir=place) as target,
+        subprocess.Popen([sys.executable, "-I", "-c", COPIER, source, target], stdout=subprocess.PIPE) as copier,
+    ):
+        try:
+            assert copier.stdout is not None
+            copier.stdout.readline()
+            yield
+            if copier.poll() is not None:
+                raise ClientError("the process that copies the segments has failed")
+        finally:
+            copier.kill()
+
+
+def _under_load(cluster: LocalCluster, producers: Sequence[Producer], kind: str, run: int, rate_per_s: float) -> tuple[list[float], float, float]:
+    """Return the p99 of each producer, the percentage of the load that was uploaded meanwhile, and the longest hold."""
+    with _loaded_topic(cluster, kind, run) as target, ThreadPoolExecutor(1 + len(producers)) as threads:
         holds, shape = Holds(cluster), {"in_flight": IN_FLIGHT, "records": BATCH_RECORDS, "record_bytes": RECORD_BYTES}
         load = threads.submit(partial(drive, [target], seconds=LATENCY_S, requests_per_s=rate_per_s, **shape))
         found = list(threads.map(partial(p99_ms, is_over=load.done), producers))
+        hold_ms = longest_ms(holds)
         with admin_of(cluster) as admin:
-            tiered_offset = admin.find_offsets(topic, at="latest-tiered").popitem()[1].offset or 0
-        return found, tiered_offset / (load.result().requests * BATCH_RECORDS), _longest_ms(holds)
+            tiered_offset = admin.find_offsets(target.topic, at="latest-tiered").popitem()[1].offset or 0
+        return found, 100 * tiered_offset / (load.result().requests * BATCH_RECORDS), hold_ms
