@@ -76,11 +76,11 @@ class Slices:
         return False
 
 
-async def _others_run() -> None:
+async def others_run() -> None:
     await asyncio.sleep(0)
 
 
-async def in_slices(work: Generator[None, None, Result], pause: Callable[[], Awaitable[None]] = _others_run) -> Result:
+async def in_slices(work: Generator[None, None, Result], pause: Callable[[], Awaitable[None]] = others_run) -> Result:
     """Run `work` on the event loop, with a `pause` at each yield, and return its result."""
     try:
         while True:

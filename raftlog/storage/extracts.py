@@ -6,10 +6,9 @@ only copy. The second pass sends the bytes, and compares their checksums with th
 
 from __future__ import annotations
 
-import asyncio
 import sys
-from collections.abc import AsyncIterator, Callable, Generator
-from typing import Final, NamedTuple
+from collections.abc import AsyncIterator, Awaitable, Callable, Generator
+from typing import Final, NamedTuple, TypeAlias
 
 from raftlog.core.log.checkpoint_text import format_checkpoint
 from raftlog.core.log.producers import ProducerStates
@@ -19,15 +18,18 @@ from raftlog.environment import Buffer
 from raftlog.errors import CorruptMessage, OffsetOutOfRange, RaftlogError, UnsupportedForMessageFormat
 from raftlog.ids import NO_LEADER_EPOCH, NO_TIMESTAMP, Offset
 from raftlog.protocol.batches import iterate_headers, verify
-from raftlog.protocol.checksum import crc32c
-from raftlog.slices import in_slices
+from raftlog.protocol.checksum import extend
+from raftlog.slices import in_slices, others_run
 from raftlog.storage.indexes import RELATIVE_OFFSET_MAX
 from raftlog.storage.loading import end_marker
 from raftlog.storage.log import Log
 
-READ_BYTES: Final = 256 * 1024  # In one turn of the event loop.
-BATCHES_PER_SLICE: Final = 100  # Less than half a millisecond.
+READ_BYTES: Final = 128 * 1024  # In one slice, which takes about a tenth of a millisecond.
+BATCHES_PER_SLICE: Final = 32
 INDEX_INTERVAL_BYTES: Final = 64 * 1024  # Readers load whole blocks, so more entries would save nothing.
+
+Pause: TypeAlias = Callable[[], Awaitable[None]]
+"""It is awaited between two slices."""
 
 
 class RangeChanged(RaftlogError):
@@ -53,6 +55,7 @@ async def extract(
     now_ms: int,
     is_valid: Callable[[], bool],
     size_bytes_max: int = sys.maxsize,
+    pause: Pause = others_run,
 ) -> Extract | None:
     """Describe the batches of a range of committed records. Return None if it has none.
 
@@ -60,15 +63,15 @@ async def extract(
     begins earlier if its first batch does, and ends earlier if its last batch would reach beyond the range, or soon after `size_bytes_max`.
     Raises RangeChanged, KafkaStorageError, and CorruptMessage if the disk has a damaged batch.
     """
-    scan = _Scan(producers, start_offset)
+    scan, checksums = _Scan(producers, start_offset), _Checksums()
 
     def feed(chunk: Buffer) -> Generator[None, None, Offset]:
         offset = yield from scan.feed(chunk)
         return offset if scan.size_bytes < size_bytes_max else end_offset
 
     try:
-        async for block in _blocks(_chunks(log, start_offset, end_offset, is_valid, feed)):
-            scan.blocks.append(crc32c(block))
+        async for chunk in _chunks(log, start_offset, end_offset, is_valid, feed, pause):
+            checksums.add(chunk)
     except UnsupportedForMessageFormat as error:
         raise CorruptMessage(str(error)) from None
     if not scan.size_bytes:
@@ -85,22 +88,28 @@ async def extract(
     scan.note_time()
     segment = RemoteSegment(segment_id, scan.start_offset, scan.end_offset, scan.size_bytes, scan.max_timestamp_ms, now_ms, epochs)
     indexes = Indexes(scan.offsets, scan.times, snapshot, format_checkpoint(history or epochs).encode(), scan.aborted)
-    return Extract(segment, indexes, tuple(scan.blocks), scan.record_count)
+    return Extract(segment, indexes, tuple(checksums.blocks), scan.record_count)
 
 
-async def content_of(log: Log, found: Extract, *, is_valid: Callable[[], bool]) -> AsyncIterator[Buffer]:
-    """Yield the batches of an extract, block by block. Raises RangeChanged, KafkaStorageError."""
-    expected = iter(found.blocks)
-    async for block in _blocks(_chunks(log, max(found.segment.start_offset, log.log_start_offset), found.segment.end_offset, is_valid, _end_of)):
-        if crc32c(block) != next(expected, None):
-            raise RangeChanged(f"{log.topic_partition} has changed")
-        yield block
-    if next(expected, None) is not None:
+async def content_of(log: Log, found: Extract, *, is_valid: Callable[[], bool], pause: Pause = others_run) -> AsyncIterator[Buffer]:
+    """Yield the batches of an extract in parts of about a block. Raises RangeChanged, KafkaStorageError.
+
+    The parts are known to be right only when the last one comes, so the caller must not publish any before.
+    """
+    segment, checksums, parts, sent_bytes = found.segment, _Checksums(), list[Buffer](), 0
+    async for chunk in _chunks(log, max(segment.start_offset, log.log_start_offset), segment.end_offset, is_valid, _end_of, pause):
+        checksums.add(chunk)
+        parts.append(chunk)
+        if sent_bytes + BLOCK_BYTES <= checksums.size_bytes < segment.size_bytes:
+            yield b"".join(parts)
+            parts, sent_bytes = [], checksums.size_bytes
+    if (checksums.size_bytes, tuple(checksums.blocks)) != (segment.size_bytes, found.blocks):
         raise RangeChanged(f"{log.topic_partition} has changed")
+    yield b"".join(parts)
 
 
 async def _chunks(
-    log: Log, offset: Offset, end_offset: Offset, is_valid: Callable[[], bool], feed: Callable[[Buffer], Generator[None, None, Offset]]
+    log: Log, offset: Offset, end_offset: Offset, is_valid: Callable[[], bool], feed: Callable[[Buffer], Generator[None, None, Offset]], pause: Pause
 ) -> AsyncIterator[Buffer]:
     """Yield whole batches. `feed` looks at each chunk, and returns the offset after it."""
     while offset < end_offset:
@@ -112,23 +121,25 @@ async def _chunks(
             raise RangeChanged(f"{log.topic_partition} has changed")
         if not len(chunk):
             return
-        offset = await in_slices(feed(chunk))
+        offset = await in_slices(feed(chunk), pause)
         yield chunk
-        await asyncio.sleep(0)
+        await (pause() if offset < end_offset else others_run())
 
 
-async def _blocks(chunks: AsyncIterator[Buffer]) -> AsyncIterator[bytes]:
-    parts: list[Buffer] = []
-    room_bytes = BLOCK_BYTES
-    async for chunk in chunks:
-        view = memoryview(chunk)
-        while len(view) >= room_bytes:
-            yield b"".join((*parts, view[:room_bytes]))
-            parts, view, room_bytes = [], view[room_bytes:], BLOCK_BYTES
-        parts.append(view)
-        room_bytes -= len(view)
-    if room_bytes < BLOCK_BYTES:
-        yield b"".join(parts)
+class _Checksums:
+    """The checksum of each block of the bytes so far."""
+
+    def __init__(self) -> None:
+        self.blocks: list[int] = []
+        self.size_bytes = 0
+
+    def add(self, chunk: Buffer) -> None:
+        rest = memoryview(chunk)
+        while len(rest):
+            filled_bytes = self.size_bytes % BLOCK_BYTES
+            part, rest = rest[: BLOCK_BYTES - filled_bytes], rest[BLOCK_BYTES - filled_bytes :]
+            self.blocks.append(extend(self.blocks.pop() if filled_bytes else 0, part))
+            self.size_bytes += len(part)
 
 
 def _end_of(chunk: Buffer) -> Generator[None, None, Offset]:
@@ -151,7 +162,6 @@ class _Scan:
         self.size_bytes = self.record_count = 0
         self.max_timestamp_ms = self._noted_ms = NO_TIMESTAMP
         self.offsets, self.times, self.aborted = bytearray(), bytearray(), bytearray()
-        self.blocks: list[int] = []
         self._producers = producers
         self._max_timestamp_offset = start_offset
         self._indexed_bytes = 0

@@ -10,6 +10,7 @@ metadata_topic.py   writes `__remote_log_metadata`, and reads it into the catalo
 snapshots.py        the catalog's snapshots, on the disk and in the archive
 tier.py             how far one replica is in the archive; its local retention
 uploads.py          a leader copies ranges of its log
+pace.py             spreads the work of uploads over time
 removals.py         a leader applies the retention, and deletes the segments that nobody needs
 copies.py           looks at each partition that this broker leads, and gives their copies turns
 led.py              how one such partition gets into the archive, and how far it is there

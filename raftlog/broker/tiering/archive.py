@@ -9,6 +9,7 @@ from typing import Final
 
 from raftlog.broker.tiering.claim import Claim
 from raftlog.broker.tiering.metadata_topic import MetadataTopic
+from raftlog.broker.tiering.pace import Pace
 from raftlog.config.node import Settings
 from raftlog.core.replication.follower import backoff_ms
 from raftlog.core.replication.throttle import Throttle
@@ -40,6 +41,7 @@ class Archive:
         self.copies, self.fetches, self.deletes = Traffic(), Traffic(), Traffic()
         self.problems: dict[str, str] = {}
         self.is_stopping = False  # Records do not wait for the interval any more.
+        self.pause = Pace(self.clock, lambda: self.is_stopping).pause
         self._copy_throttle = Throttle(settings.remote_log_manager_copy_max_bytes_per_second, now_ms=self.clock.monotonic_ms())
         self._fetch_throttle = Throttle(settings.remote_log_manager_fetch_max_bytes_per_second, now_ms=self.clock.monotonic_ms())
 

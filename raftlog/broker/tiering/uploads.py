@@ -92,7 +92,7 @@ class Uploads:
             await archive.topic.append(tier.name, [records.added(tier.name, segment, broker_id=node_id, has_aborted=len(found.indexes.aborted) > 0)])
         known = archive.topic.catalog
         try:
-            await archive.put_segment(key_of(tier.name, segment), tier.name, found, content_of(log, found, is_valid=is_valid))
+            await archive.put_segment(key_of(tier.name, segment), tier.name, found, content_of(log, found, is_valid=is_valid, pause=archive.pause))
         except RangeChanged:
             tier.pending = None
             raise
@@ -120,6 +120,7 @@ class Uploads:
                 segment_id=archive.random.randbytes(16),
                 now_ms=archive.clock.wall_ms(),
                 is_valid=is_valid,
+                pause=archive.pause,
             )
             bases, stable_offset = log.segments.bases, tier.partition.last_stable_offset
             if found is not None or end_offset >= stable_offset:

@@ -12,6 +12,7 @@ import pytest
 from raftlog.core.log.producers import ProducerStates
 from raftlog.errors import CorruptMessage, KafkaStorageError, StorageError
 from raftlog.protocol.batches import iterate_batches
+from raftlog.protocol.checksum import crc32c
 from raftlog.slices import at_once
 from raftlog.storage import extracts
 from raftlog.storage.extracts import Extract, RangeChanged, content_of, extract
@@ -126,6 +127,8 @@ def test_an_extract_has_the_batches_epochs_producers_and_indexes_of_its_range(se
         batches = [bytes(content) for _, content in iterate_batches(await read_whole(log))][start:end]
         segment, indexes, *_ = found = await extract_of(log, start, end)
         assert b"".join([block async for block in content_of(log, found, is_valid=lambda: True)]) == b"".join(batches)
+        content, block_bytes = b"".join(batches), extracts.BLOCK_BYTES
+        assert found.blocks == tuple(crc32c(content[at : at + block_bytes]) for at in range(0, len(content), block_bytes))
         assert (segment.start_offset, segment.end_offset, segment.max_timestamp_ms) == (start, end, T0 + end - 1)
         for place, offset in enumerate(range(start, end)):
             assert segment.epoch_at(offset) == offset // 5
@@ -136,13 +139,17 @@ def test_an_extract_has_the_batches_epochs_producers_and_indexes_of_its_range(se
     run(main())
 
 
-def test_damage_on_the_disk_is_noticed_in_either_pass() -> None:
+@pytest.mark.parametrize("block_bytes", [100, 2**20])
+def test_damage_on_the_disk_is_noticed_in_either_pass(block_bytes: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in ("BLOCK_BYTES", "READ_BYTES"):
+        monkeypatch.setattr(extracts, name, block_bytes)
+
     async def main() -> None:
         log = await filled(MemoryFiles())
         found = await extract_of(log, 0, 3)
         log.segments.holding(0).file.write_at(400, [b"?"])
         with pytest.raises(RangeChanged):
-            await anext(content_of(log, found, is_valid=lambda: True))
+            _ = [part async for part in content_of(log, found, is_valid=lambda: True)]
         with pytest.raises(CorruptMessage):
             await extract_of(log, 0, 3)
 
