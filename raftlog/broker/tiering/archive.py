@@ -60,6 +60,10 @@ class Archive:
         wait_ms_max = min(RETRY_MS_MAX, self.settings.archive_interval_ms // 10)
         return self.clock.monotonic_ms() + (failure_count and backoff_ms(failure_count, wait_ms_max=wait_ms_max))
 
+    async def rest(self, failure_count: int) -> None:
+        """Wait for the next look, or longer after many failures in a row."""
+        await asyncio.sleep(max(self.look_ms, self.retry_ms(failure_count) - self.clock.monotonic_ms()) / 1000)
+
     def log_damaged(self, work: str, error: CorruptMessage) -> None:
         self.failed(work, CorruptMessage(f"the log on this broker is damaged, so let another replica lead: {error}"))
 

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-from collections import OrderedDict
+from collections import OrderedDict, defaultdict
 from collections.abc import Awaitable, Callable, Hashable
 from typing import Any, Final, TypeAlias, TypeVar
 
 from raftlog.errors import StoreError
 
-LOADS_MAX: Final = 32  # At the same time. Each holds a block, or the indexes of a segment.
+LOADS_MAX: Final = 32  # At the same time in one lane. Each holds a block, or the indexes of a segment.
 PREFETCHES_MAX: Final = 24  # The other loads are left to those that somebody waits for.
 ENTRY_BYTES: Final = 500  # Counted for each entry besides its content.
 
@@ -19,34 +19,35 @@ Load: TypeAlias = Callable[[], Awaitable[tuple[Value, int]]]
 
 
 class Cache:
-    """Drops the entries that were not used for the longest time."""
+    """Drops the entries that were not used for the longest time. A load waits only for others of its `lane`, which is the same for a key."""
 
     def __init__(self, size_bytes_max: int) -> None:
         self.size_bytes = 0
         self.size_bytes_max = size_bytes_max
         self._entries: OrderedDict[Hashable, tuple[Any, int]] = OrderedDict()
-        self._loads: dict[Hashable, asyncio.Task[Any]] = {}
+        self._lanes: dict[str, dict[Hashable, asyncio.Task[Any]]] = defaultdict(dict)
 
-    async def get(self, key: Hashable, load: Load[Value]) -> Value:
+    async def get(self, key: Hashable, load: Load[Value], *, lane: str = "") -> Value:
         """Return the value of a key, which is loaded if necessary. Raises StoreError."""
-        while key not in self._entries and key not in self._loads and len(self._loads) >= LOADS_MAX:
-            await asyncio.wait(self._loads.values(), return_when=asyncio.FIRST_COMPLETED)
+        loads = self._lanes[lane]
+        while key not in self._entries and key not in loads and len(loads) >= LOADS_MAX:
+            await asyncio.wait(loads.values(), return_when=asyncio.FIRST_COMPLETED)
         value: Value
         if key in self._entries:
             self._entries.move_to_end(key)
             value = self._entries[key][0]
             return value
-        task = self._loads.get(key) or self._begin(key, load)
+        task = loads.get(key) or self._begin(key, load, lane)
         await asyncio.wait([task])
         if task.cancelled():
             raise StoreError("this broker is stopping")
         value = task.result()
         return value
 
-    def prefetch(self, key: Hashable, load: Load[Any]) -> None:
+    def prefetch(self, key: Hashable, load: Load[Any], *, lane: str = "") -> None:
         """Begin to load a key, unless many loads are under way."""
-        if key not in self._entries and key not in self._loads and len(self._loads) < PREFETCHES_MAX:
-            self._begin(key, load)
+        if key not in self._entries and key not in self._lanes[lane] and len(self._lanes[lane]) < PREFETCHES_MAX:
+            self._begin(key, load, lane)
 
     def peek(self, key: Hashable) -> Any:
         """Return the value of a key if it is there, else None."""
@@ -61,16 +62,16 @@ class Cache:
         if key in self._entries:
             self._entries.move_to_end(key, last=False)
 
-    def _begin(self, key: Hashable, load: Load[Any]) -> asyncio.Task[Any]:
-        task = self._loads[key] = asyncio.get_running_loop().create_task(self._load(key, load))
+    def _begin(self, key: Hashable, load: Load[Any], lane: str) -> asyncio.Task[Any]:
+        task = self._lanes[lane][key] = asyncio.get_running_loop().create_task(self._load(key, load, lane))
         task.add_done_callback(lambda _: task.cancelled() or task.exception())  # Nobody may be waiting for the error.
         return task
 
-    async def _load(self, key: Hashable, load: Load[Value]) -> Value:
+    async def _load(self, key: Hashable, load: Load[Value], lane: str) -> Value:
         try:
             value, size_bytes = await load()
         finally:
-            del self._loads[key]
+            del self._lanes[lane][key]
         while self._entries and self.size_bytes + size_bytes + ENTRY_BYTES > self.size_bytes_max:
             self.forget(next(iter(self._entries)))
         self._entries[key] = (value, size_bytes + ENTRY_BYTES)
@@ -78,6 +79,7 @@ class Cache:
         return value
 
     async def close(self) -> None:
-        for task in self._loads.values():
+        tasks = [task for loads in self._lanes.values() for task in loads.values()]
+        for task in tasks:
             task.cancel()
-        await asyncio.gather(*self._loads.values(), return_exceptions=True)
+        await asyncio.gather(*tasks, return_exceptions=True)

@@ -81,7 +81,7 @@ class Keeper:
                 failure_count = 0
             except (StoreError, StorageError):  # No restore needs it, and other work reports a failed store or disk.
                 failure_count += 1
-            await asyncio.sleep(max(archive.look_ms, archive.retry_ms(failure_count) - archive.clock.monotonic_ms()) / 1000)
+            await archive.rest(failure_count)
 
     def _apply_metadata(self, image: MetadataImage, delta: MetadataDelta) -> None:
         before, self._seen = self._seen, image

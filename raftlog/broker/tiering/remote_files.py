@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Final, NamedTuple
 
+from raftlog.background import OccasionalWork
 from raftlog.broker.tiering.archive import Archive
 from raftlog.broker.tiering.cache import Cache
 from raftlog.core.log.producers import ProducerStates
 from raftlog.core.tiering.objects import BLOCK_BYTES, INDEXES, LOG, MANIFEST, Indexes, Manifest, key_of
-from raftlog.core.tiering.segments import RemoteName, RemoteSegment
+from raftlog.core.tiering.segments import RemoteName, RemoteSegment, SegmentState
 from raftlog.environment import Buffer
 from raftlog.errors import CorruptMessage, ObjectDamaged, StoreError, UnsupportedForMessageFormat
 from raftlog.ids import Offset
@@ -27,19 +28,29 @@ class Source(NamedTuple):
     """A remote segment, and the key of its objects."""
 
     key: str
+    name: RemoteName
     segment: RemoteSegment
 
     @classmethod
     def of(cls, name: RemoteName, segment: RemoteSegment) -> Source:
-        return cls(key_of(name, segment), segment)
+        return cls(key_of(name, segment), name, segment)
 
 
 class RemoteFiles:
-    """Each coroutine raises StoreError, or ObjectDamaged."""
+    """Each coroutine raises StoreError, or ObjectDamaged.
+
+    Blocks have their own lane in the cache, because they wait for the quota of reads. Uploads and new followers need only the other objects.
+    """
 
     def __init__(self, archive: Archive) -> None:
         self._archive = archive
         self.cache = Cache(archive.settings.archive_cache_bytes)
+        self._failed: tuple[Source, str, int] | None = None  # The segment, the suffix and the position of the last read, if it has failed.
+        self._rechecking = OccasionalWork(self._recheck, "checking whether the archive can be read again")
+
+    async def close(self) -> None:
+        await self._rechecking.close()
+        await self.cache.close()
 
     async def manifest(self, source: Source) -> Manifest:
         return await self.cache.get((source.key, MANIFEST), partial(self._load_manifest, source))
@@ -66,10 +77,10 @@ class RemoteFiles:
         numbers = range(position // BLOCK_BYTES, (end - 1) // BLOCK_BYTES + 1)
         manifest = await self.manifest(source)
         for number in numbers[1:]:
-            self.cache.prefetch((source.key, number), partial(self._load_block, source, manifest, number))
+            self.cache.prefetch((source.key, number), partial(self._load_block, source, manifest, number), lane=LOG)
         parts = []
         for number in numbers:
-            block = await self.cache.get((source.key, number), partial(self._load_block, source, manifest, number))
+            block = await self.cache.get((source.key, number), partial(self._load_block, source, manifest, number), lane=LOG)
             parts.append(memoryview(block)[max(position - number * BLOCK_BYTES, 0) : end - number * BLOCK_BYTES])
         return parts[0] if len(parts) == 1 else b"".join(parts)
 
@@ -83,7 +94,7 @@ class RemoteFiles:
             self.cache.prefetch((source.key, MANIFEST), partial(self._load_manifest, source))
         else:
             for number in numbers:
-                self.cache.prefetch((source.key, number), partial(self._load_block, source, manifest, number))
+                self.cache.prefetch((source.key, number), partial(self._load_block, source, manifest, number), lane=LOG)
         return block_count - len(numbers)
 
     @contextmanager
@@ -102,7 +113,7 @@ class RemoteFiles:
         self._archive.succeeded(work)
 
     async def _load_manifest(self, source: Source) -> tuple[Manifest, int]:
-        content = await self._get(source.key + MANIFEST)
+        content = await self._get(source, MANIFEST)
         with self.checking(source, MANIFEST):
             manifest = Manifest.parse(content)
             segment, blocks = manifest.described()[1], None if manifest.checksums is None else manifest.checksums.blocks
@@ -113,14 +124,14 @@ class RemoteFiles:
         return manifest, 4 * len(content)
 
     async def _load_indexes(self, source: Source, manifest: Manifest) -> tuple[Indexes, int]:
-        content = await self._get(source.key + INDEXES)
+        content = await self._get(source, INDEXES)
         with self.checking(source, INDEXES):
             return Indexes.parse(manifest, content), len(content)
 
     async def _load_block(self, source: Source, manifest: Manifest, number: int) -> tuple[Buffer, int]:
         start, end = number * BLOCK_BYTES, min((number + 1) * BLOCK_BYTES, source.segment.size_bytes)
         await self._archive.pace_fetch(end - start)
-        content = await self._get(source.key + LOG, start=start, end=end)
+        content = await self._get(source, LOG, start=start, end=end)
         with self.checking(source, LOG, block=number):
             if len(content) != end - start:
                 raise ValueError(f"it is shorter than {source.segment.size_bytes} bytes")
@@ -128,18 +139,38 @@ class RemoteFiles:
                 raise ValueError(f"its bytes {start} to {end - 1} do not match their checksum")
         return content, len(content)
 
-    async def _get(self, key: str, *, start: int = 0, end: int | None = None) -> Buffer:
+    async def _get(self, source: Source, suffix: str, *, start: int = 0, end: int | None = None) -> Buffer:
         archive = self._archive
         archive.fetches.count += 1
         try:
-            content = await _in_time(partial(archive.store.get, key, start=start, end=end))
+            content = await _in_time(partial(archive.store.get, source.key + suffix, start=start, end=end))
         except StoreError as error:
-            archive.fetches.error_count += 1
-            archive.failed(READING, error)
+            if self._is_needed(source):  # Otherwise the retention has deleted it during the read.
+                archive.fetches.error_count += 1
+                archive.failed(READING, error)
+                self._failed = (source, suffix, start)
+                self._rechecking.wake()
             raise
+        self._failed = None
         archive.succeeded(READING)
         archive.fetches.size_bytes += len(content)
         return content
+
+    def _is_needed(self, source: Source) -> bool:
+        return self._archive.topic.catalog.of(source.name).state_of(source.segment.id) is SegmentState.COPY_FINISHED
+
+    async def _recheck(self) -> None:
+        """End the problem of a failed read when it works again, or its segment is deleted. No consumer may ever try again."""
+        failure_count = 0
+        while (failed := self._failed) is not None:
+            (source, suffix, start), failure_count = failed, failure_count + 1
+            await self._archive.rest(failure_count)
+            with suppress(StoreError):
+                if self._is_needed(source):
+                    await _in_time(partial(self._archive.store.get, source.key + suffix, start=start, end=start + 1))
+                if self._failed is failed:
+                    self._failed = None
+                    self._archive.succeeded(READING)
 
 
 async def _in_time(get: Callable[[], Awaitable[Buffer]]) -> Buffer:

@@ -136,7 +136,7 @@ class Tiering:
         for tasks in groups:
             await tasks.wait()
         await self.archive.claim.close()
-        await self.files.cache.close()
+        await self.files.close()
         await self.archive.topic.close()
         await self.archive.store.close()
 
