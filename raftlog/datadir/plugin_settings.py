@@ -202,13 +202,10 @@ def with_metadata(kept: Mapping[str, str], settings: Settings, image: MetadataIm
     if (count := _partition_count(image)) is None:
         return result
     result.settings[PARTITION_COUNT] = str(count)
-    configs = image.topic_configs(REMOTE_METADATA_TOPIC)
-    config = TopicConfig.resolve(settings, configs)
+    config = TopicConfig.resolve(settings, image.topic_configs(REMOTE_METADATA_TOPIC))
     if "compact" in config.cleanup_policy or max(config.retention_ms, config.retention_bytes) >= 0:
         problem = f"{REMOTE_METADATA_TOPIC} deletes old records, but raftlog needs all of them"
         result.obstacles.append(f"{problem}. If it still begins at offset 0, start Kafka again, run `{_change(*_KEEPING)}`, and stop it")
-    if configs.get("flush.messages") != "1":
-        result.notes.append(f"after the start, run `{_change('flush.messages=1')}`, so that no power loss takes back its records")
     return result
 
 

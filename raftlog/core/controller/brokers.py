@@ -88,6 +88,7 @@ def decide_register(
             log_dirs=tuple(request.log_dirs),
         )
     )
+    records += tiering.protect_metadata_topic(image, features)
     return Decision(records, {"error_code": ErrorCode.none, "broker_epoch": epoch})
 
 

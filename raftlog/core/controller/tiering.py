@@ -5,7 +5,7 @@ Source: Kafka's LogConfig.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from fnmatch import fnmatchcase
 from typing import Final
 
@@ -19,6 +19,14 @@ from raftlog.errors import InvalidConfig, InvalidRegistration, PolicyViolation
 from raftlog.ids import REMOTE_METADATA_TOPIC, NodeId, TopicName
 
 ENABLE: Final = "remote.storage.enable"
+METADATA_CONFIGS: Final[Mapping[str, str]] = {
+    "cleanup.policy": "delete",
+    "retention.ms": "-1",
+    "retention.bytes": "-1",
+    "unclean.leader.election.enable": "false",
+    "flush.messages": "1",
+}
+"""With these overrides, `__remote_log_metadata` keeps its records whatever the brokers' defaults are, and after a power loss."""
 
 
 def with_default(image: MetadataImage, settings: Settings, name: TopicName, configs: Mapping[str, str]) -> dict[str, str]:
@@ -32,8 +40,8 @@ def with_default(image: MetadataImage, settings: Settings, name: TopicName, conf
 
 def check_configs(image: MetadataImage, settings: Settings, name: TopicName, *, before: Mapping[str, str], after: Mapping[str, str]) -> None:
     """Check the overrides of a topic that is created or changed. `settings` are those in force. Raises InvalidConfig."""
-    if name == REMOTE_METADATA_TOPIC and _has_archive(image):
-        _check_metadata_topic(TopicConfig.resolve(settings, after))
+    if name == REMOTE_METADATA_TOPIC and _has_archive(image) and (lacking := _lacking(after)):
+        raise InvalidConfig(f"{name} must keep all its records, so it needs {', '.join(f'{key}={value}' for key, value in lacking.items())}.")
     if not _is_on(after):
         if _is_on(before) and not TopicConfig.resolve(settings, after).remote_log_delete_on_disable:
             raise InvalidConfig(
@@ -60,9 +68,18 @@ def check_configs(image: MetadataImage, settings: Settings, name: TopicName, *, 
             raise InvalidConfig(f"With remote.log.copy.disable=true, local.retention.{unit} must be -2 or the same as retention.{unit}.")
 
 
-def _check_metadata_topic(config: TopicConfig) -> None:
-    if "compact" in config.cleanup_policy or config.unclean_leader_election_enable or max(config.retention_ms, config.retention_bytes) >= 0:
-        raise InvalidConfig(f"{REMOTE_METADATA_TOPIC} must keep all its records: no retention, no compaction and no unclean elections.")
+def protect_metadata_topic(image: MetadataImage, features: Iterable[r.RecordFeature]) -> list[r.ConfigRecord]:
+    """Return the overrides that `__remote_log_metadata` needs before a broker with these features starts. Apache Kafka sets only some."""
+    if REMOTE_METADATA_TOPIC not in image.topics or all(feature.name != ARCHIVE_FEATURE for feature in features):
+        return []
+    return [
+        r.ConfigRecord(resource_type=r.RESOURCE_TOPIC, resource_name=REMOTE_METADATA_TOPIC, name=name, value=value)
+        for name, value in _lacking(image.topic_configs(REMOTE_METADATA_TOPIC)).items()
+    ]
+
+
+def _lacking(configs: Mapping[str, str]) -> dict[str, str]:
+    return {name: value for name, value in METADATA_CONFIGS.items() if configs.get(name, "").strip().lower() != value}
 
 
 def check_kept(image: MetadataImage, name: TopicName) -> None:

@@ -259,7 +259,6 @@ def test_the_topic_of_remote_segments_counts(tmp_path: Path, capsys: pytest.Capt
     assert "deletes old records" in refusal(directory, "from-kafka", capsys)
     with_metadata(directory, *topic, r.ConfigRecord(resource_type=2, resource_name=REMOTE_METADATA_TOPIC, name="retention.ms", value="-1"))
     assert run(["migrate", "from-kafka", str(directory)]) == 0
-    assert "flush.messages=1" in capsys.readouterr().out
     assert read_properties(directory / "raftlog.properties")[plugin_settings.PARTITION_COUNT] == "3"
 
 

@@ -10,6 +10,7 @@ import pytest
 
 from raftlog.config.loading import load
 from raftlog.core.controller import tiering
+from raftlog.core.controller.brokers import decide_register
 from raftlog.core.controller.configs import decide_incremental_alter_configs
 from raftlog.core.controller.topics import decide_create_topics, decide_delete_topics
 from raftlog.core.metadata import records as r
@@ -106,7 +107,21 @@ def test_a_broker_without_the_archive_is_refused_once_a_topic_is_tiered() -> Non
 
 def test_the_topic_of_remote_segments_keeps_its_records() -> None:
     assert "must keep all its records" in create(cluster(BOTH), REMOTE_METADATA_TOPIC, {})[1]
-    image, _ = create(cluster(BOTH), REMOTE_METADATA_TOPIC, {"retention.ms": "-1"})
+    image, _ = create(cluster(BOTH), REMOTE_METADATA_TOPIC, tiering.METADATA_CONFIGS)
+    for name, value in tiering.METADATA_CONFIGS.items():
+        assert f"needs {name}={value}." in alter(image, REMOTE_METADATA_TOPIC, {name: None})
     assert "must keep all its records" in alter(image, REMOTE_METADATA_TOPIC, {"retention.bytes": "1"})
     decision = at_once(decide_delete_topics(image, Fields(topic_names=[REMOTE_METADATA_TOPIC], topics=None), settings=SETTINGS))
     assert (decision.records, decision.reply["responses"][0]["error_code"]) == ([], ErrorCode.policy_violation)
+
+
+@pytest.mark.parametrize("has_archive", [True, False])
+def test_the_topic_that_kafka_has_made_is_protected_when_a_broker_with_the_archive_registers(has_archive) -> None:
+    own = {"cleanup.policy": "delete", "retention.ms": "-1"}
+    image, _ = create(cluster(()), REMOTE_METADATA_TOPIC, own)
+    levels = {**image.features, **({ARCHIVE_FEATURE: 0} if has_archive else {})}
+    features = [Fields(name=name, min_supported_version=0, max_supported_version=level) for name, level in levels.items()]
+    identity = {"cluster_id": "shop", "broker_id": 2, "incarnation_id": uuid.UUID(int=2), "log_dirs": [uuid.UUID(int=2000)]}
+    request = Fields(**identity, features=features, listeners=[], rack=None, is_migrating_zk_broker=False, previous_broker_epoch=-1)
+    decision = at_once(decide_register(image, request, settings=SETTINGS, cluster_id="shop", next_offset=1000, session_alive=False))
+    assert dict(applied(image, decision.records).topic_configs(REMOTE_METADATA_TOPIC)) == (tiering.METADATA_CONFIGS if has_archive else own)
