@@ -56,6 +56,8 @@ class RemoteSegment(Struct, frozen=True, array_like=True, gc=False):
 
     def agreed_end(self, epochs: EpochCache, offset: Offset) -> Offset:
         """Return how far the segment has the same records as a log, from `offset` on. It agrees where the log's epoch is unknown."""
+        if epochs.epoch_at(self.end_offset - 1) == self.epoch_at(self.end_offset - 1):
+            return self.end_offset  # Then all earlier records are the same, although compaction may have hidden where an epoch began.
         own_borders = (start_offset for _, start_offset in self.epochs if start_offset > offset)
         for border in sorted({offset, *own_borders, *epochs.starts_between(offset, self.end_offset)}):
             if epochs.epoch_at(border) not in (NO_LEADER_EPOCH, self.epoch_at(border)):

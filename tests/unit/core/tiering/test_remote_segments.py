@@ -161,3 +161,10 @@ def test_deletions_of_a_longer_history_move_the_start_after_an_unclean_election(
     remote = holding(deleted)
     remote.update(deleted.id, SegmentState.DELETE_STARTED)
     assert start_after_deletions(remote, epochs_of([0] * 10 + [1] * 5), start_offset=0, local_start_offset=5) == 5
+
+
+@pytest.mark.parametrize(("own_border", "remote_border"), [(10, 12), (12, 10)])
+def test_a_segment_is_whole_although_compaction_has_moved_the_start_of_an_epoch(own_border: int, remote_border: int) -> None:
+    remote = holding(segment_of([0] * remote_border + [1] * END, 0, 20))
+    for offset in range(20):
+        assert remote.part_at(offset, epochs_of([0] * own_border + [1] * END), end_offset=END, is_whole=True).end_offset == 20
