@@ -133,7 +133,7 @@ class LogAppends(LogState):
         return Appended(first_offset, base_offset - 1, now_ms if stamps else NO_TIMESTAMP, len(view), self.earliest_offset)
 
     def append_gathered(self, batches: Sequence[CheckedBatch], leader_epoch: LeaderEpoch, now_ms: int) -> Appended:
-        """Append single batches of clients in one write, all or none. They were checked already, and keep their own times.
+        """Append single batches of clients in one write, all or none. They were checked already, fit one segment, and keep their own times.
 
         `now_ms` is wall time. Raises KafkaStorageError.
         """

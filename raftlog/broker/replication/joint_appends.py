@@ -15,7 +15,7 @@ from raftlog.broker.replication.replicas import ReplicaManager
 from raftlog.core.log.producers import NextBatch
 from raftlog.environment import Clock
 from raftlog.ids import Offset, ProducerId
-from raftlog.protocol.batches import SEQUENCE_END, TRANSACTIONAL, CheckedBatch, sole_batch
+from raftlog.protocol.batches import PREFIX_BYTES, SEQUENCE_END, TRANSACTIONAL, CheckedBatch, sole_batch
 
 if TYPE_CHECKING:
     from raftlog.storage.appending import Appended
@@ -72,7 +72,8 @@ class JointAppends:
             gathered = partition.gathered = self._gathered[partition] = Gathered(self, partition)
         header = batch[0]
         attributes, producer_id = header[5], header[9]
-        if not intake.is_closed(attributes, header[8], self.now_wall_ms):
+        gathered_bytes = gathered.size_bytes + size_bytes  # One write goes to one segment.
+        if gathered_bytes > intake.segment_bytes or not intake.is_closed(attributes, header[8], self.now_wall_ms):
             return False
         if producer_id >= 0:
             epoch, sequence, in_transaction = header[10], header[11], attributes & TRANSACTIONAL != 0
@@ -84,6 +85,7 @@ class JointAppends:
             return False
         gathered.batches.append(batch)
         gathered.senders.append((sender, header[12]))
+        gathered.size_bytes = gathered_bytes
         self.size_bytes += size_bytes
         return True
 
@@ -92,6 +94,7 @@ class JointAppends:
         gathered = self._gathered[partition]
         header, _ = gathered.batches.pop()
         gathered.senders.pop()
+        gathered.size_bytes -= header[1] + PREFIX_BYTES
         if header[9] >= 0:
             gathered.next_batches[header[9]] = header[10], header[11], header[5] & TRANSACTIONAL != 0
 
@@ -106,12 +109,13 @@ class JointAppends:
 class Gathered:
     """The batches that have arrived for one partition since its last append."""
 
-    __slots__ = ("_joint", "_partition", "batches", "next_batches", "senders")
+    __slots__ = ("_joint", "_partition", "batches", "next_batches", "senders", "size_bytes")
 
     def __init__(self, joint: JointAppends, partition: Partition) -> None:
         self._joint = joint
         self._partition = partition
         self.batches: list[CheckedBatch] = []
+        self.size_bytes = 0
         self.senders: list[tuple[Sender, int]] = []  # The sender of each batch, and the number of its records.
         self.next_batches: dict[ProducerId, NextBatch] = {}  # The next batch of each producer that has one here.
 
@@ -122,7 +126,7 @@ class Gathered:
             self.next_batches = {}  # The next append may be another one of these producers, or their marker.
         if not batches:
             return
-        self.batches, self.senders = [], []
+        self.batches, self.senders, self.size_bytes = [], [], 0
         try:
             appended = joint.replicas.append_gathered(partition, batches, joint.now_ms, joint.now_wall_ms)
         except Exception as error:

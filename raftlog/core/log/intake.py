@@ -47,6 +47,7 @@ class Intake:
         stamps = config.message_timestamp_type == "LogAppendTime"
         # The largest batch that the log may append without a change. It gives stamped batches their time.
         self.unchanged_bytes_max = 0 if stamps else min(config.max_message_bytes, config.segment_bytes)
+        self.segment_bytes = config.segment_bytes
         self._before_ms_max = INT64_MAX if stamps else config.message_timestamp_before_max_ms
         self._after_ms_max = INT64_MAX if stamps else config.message_timestamp_after_max_ms
         self._codec: Compression | None = _CODECS.get(config.compression_type)  # None: as the producer sent it.
