@@ -45,10 +45,20 @@ from raftlog.core.log.producers import EndMarker, ProducerState
 from raftlog.core.log.transactions import Verification
 from raftlog.core.metadata.image import MetadataDelta, MetadataImage
 from raftlog.environment import Buffer, Environment
-from raftlog.errors import ApiError, InvalidRequiredAcks, InvalidTopic, KafkaStorageError, NotLeaderOrFollower, StorageError, StoreError
+from raftlog.errors import (
+    ApiError,
+    InvalidRequiredAcks,
+    InvalidTopic,
+    KafkaStorageError,
+    NotLeaderOrFollower,
+    OutOfOrderSequenceNumber,
+    StorageError,
+    StoreError,
+)
 from raftlog.ids import (
     INTERNAL_TOPICS,
     NO_LEADER_EPOCH,
+    NO_NODE,
     NO_TIMESTAMP,
     REMOTE_METADATA_TOPIC,
     BrokerEpoch,
@@ -219,8 +229,8 @@ class ReplicaManager:
         return name
 
     def leader_of(self, partition: TopicPartition) -> tuple[NodeId, LeaderEpoch]:
-        """Return the leader and its epoch according to the image, (-1, -1) if there is none. Source: KIP-951."""
-        return self._hosted.leader_of(partition)
+        """Return the leader and its epoch according to the image, (-1, -1) if there is none or this broker is cut off. Source: KIP-951."""
+        return (NO_NODE, NO_LEADER_EPOCH) if self.is_cut_off else self._hosted.leader_of(partition)
 
     def apply_metadata(self, image: MetadataImage, delta: MetadataDelta | None) -> None:
         """Take the role that `image` gives this broker in each partition. See `ReplicaRoles.apply`.
@@ -298,6 +308,10 @@ class ReplicaManager:
             )
         except (StorageError, KafkaStorageError) as error:
             raise self.storage_failed(hosted, error) from error
+        except OutOfOrderSequenceNumber as error:
+            if self.is_cut_off:  # A newer leader may have the batches in between.
+                raise NotLeaderOrFollower(f"this broker is cut off from the controllers, and may no longer lead {partition}") from error
+            raise
         if acks == 1 and appended.end_offset > hosted.log.settled_offset:
             return hosted.wait_for_disk(appended, timeout_ms=timeout_ms)
         if acks != -1 or appended.last_offset < hosted.high_watermark:

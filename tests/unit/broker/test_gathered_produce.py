@@ -385,6 +385,34 @@ def test_many_bytes_are_appended_before_the_end_of_the_turn(tmp_path: pathlib.Pa
     asyncio.run(main())
 
 
+def test_no_segment_grows_beyond_its_limit(tmp_path: pathlib.Path) -> None:
+    async def main() -> None:
+        async with one(tmp_path) as (controller, broker):
+            controller.configure("t", "segment.bytes", "2000")
+            wire, values = Wire(broker), [str(sequence) * 200 for sequence in range(30)]
+            wire.send(*(wire.produce({1: batch("a"), 0: of(1, sequence, value)}) for sequence, value in enumerate(values)))
+            await until(lambda: len(wire.answers()) == 30)
+            assert wire.answers() == [[(0, offset)] * 2 for offset in range(30)]
+            assert max(segment.size_bytes for segment in broker.log().segments.from_offset(0)) <= 2000
+
+    asyncio.run(main())
+
+
+def test_an_isolated_leader_lets_a_batch_that_is_out_of_order_be_sent_elsewhere(tmp_path: pathlib.Path) -> None:
+    async def main() -> None:
+        async with one(tmp_path) as (_, broker):
+            wire = Wire(broker)
+            wire.send(wire.produce({0: of(1, 0)}), wire.produce({0: of(1, 2)}))
+            await until(lambda: len(wire.answers()) == 2)
+            broker.manager.set_isolation_check(lambda: True)
+            wire.send(wire.produce({0: of(1, 2)}), wire.produce({0: of(1, 1)}))
+            await until(lambda: len(wire.answers()) == 4)
+            assert wire.answers() == [[(0, 0)], [(ErrorCode.out_of_order_sequence_number, -1)], [(ErrorCode.not_leader_or_follower, -1)], [(0, 1)]]
+            assert broker.manager.leader_of(T0) == (-1, -1), "it must not name itself"
+
+    asyncio.run(main())
+
+
 def test_a_permission_that_is_taken_away(tmp_path: pathlib.Path) -> None:
     async def main() -> None:
         async with brokers(tmp_path, 1) as (controller, (broker,)):
