@@ -76,6 +76,8 @@ class AutoTopics:
             return
         if name not in self._metadata.image.topics:
             self.create([name])
+            if name in self._refusals:  # A wait would hold up all later requests of the client's connection, again and again.
+                raise CoordinatorNotAvailable(f"{name} could not be created: {self._refusals[name]}")
         try:
             await self._metadata.wait_for(is_ready, timeout_ms=LEADERS_WAIT_MS)
         except RequestTimedOut:
