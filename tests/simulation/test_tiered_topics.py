@@ -4,18 +4,22 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
+import random
+from unittest import mock
 
 import pytest
 
 from raftlog.broker.tiering.remote_files import Source
 from raftlog.core.coordinators.share.records import SharePartition
-from raftlog.errors import ErrorCode
-from raftlog.ids import TopicPartition
-from raftlog.protocol.batches import decode_records, iterate_batches
+from raftlog.core.tiering.objects import BLOCK_BYTES
+from raftlog.errors import ErrorCode, StorageError, StoreError
+from raftlog.ids import REMOTE_METADATA_TOPIC, TopicPartition
+from raftlog.protocol.batches import Record, decode_records, encode_batch, iterate_batches
 from raftlog.protocol.messages import ApiKey
 from raftlog.testing.simulation.memory_store import StoreFault
 from raftlog.testing.simulation.virtual_time import OWNER
 from tests.simulation.cluster.clients import EARLIEST
+from tests.simulation.cluster.logged import BROKEN
 from tests.simulation.cluster.share_workers import REJECT
 from tests.simulation.cluster.tiering.scenes import BATCH_BYTES, BROKER_CONFIGS, GROUP_CONFIGS, T0, TOPIC, Scene, on_stage
 from tests.unit.storage.storage_helpers import read_whole
@@ -105,15 +109,36 @@ async def test_quotas_slow_down_uploads_and_reads(scene: Scene) -> None:
     assert 10 < uploaded_s - start_s < 22 and 10 < scene.cluster.loop.time() - uploaded_s < 22
 
 
+def begin_move(scene: Scene, node_id: int) -> str:
+    """Begin to move a replica to the other disk of its node, and return that."""
+    target = f"/node-{node_id}" if scene.log(node_id).directory.startswith("/second") else f"/second-{node_id}"
+    context = contextvars.copy_context()
+    context.run(OWNER.set, scene.cluster._owner(node_id))
+    context.run(scene.cluster.nodes[node_id].broker.replicas.moves.move, TopicPartition(TOPIC, 0), target)
+    return target
+
+
+@on_stage()
+async def test_a_read_error_at_the_start_of_a_move_fails_the_source(scene: Scene) -> None:
+    await scene.create()
+    await scene.write(3)
+    await scene.until_remote()
+    if not scene.log().directory.startswith("/second"):  # The node stops without its first disk.
+        begin_move(scene, 1)
+        await scene.until(lambda: scene.log().directory.startswith("/second"))
+    logs = scene.cluster.nodes[1].logs
+    with mock.patch.object(scene.log(), "_producers_at", side_effect=StorageError(BROKEN)):
+        target = begin_move(scene, 1)
+        await scene.until(lambda: len(logs.online) == 1)
+    assert logs.online[0].path == target
+
+
 @on_stage()
 async def test_a_replica_moves_to_another_disk_with_its_remote_records(scene: Scene) -> None:
     await scene.create(local_retention_bytes=3 * BATCH_BYTES)
     await scene.write(9)
     await scene.until(lambda: scene.log().log_start_offset == 6)
-    target = "/node-1" if scene.log().directory.startswith("/second") else "/second-1"
-    context = contextvars.copy_context()
-    context.run(OWNER.set, scene.cluster._owner(1))
-    context.run(scene.cluster.nodes[1].broker.replicas.moves.move, TopicPartition(TOPIC, 0), target)
+    target = begin_move(scene, 1)
     await scene.until(lambda: scene.log().directory == f"{target}/{TOPIC}-0")
     assert await scene.read() == scene.written
     await scene.cluster.kill(1, power_loss=True)
@@ -256,3 +281,142 @@ async def test_a_transaction_that_compaction_has_removed_is_not_open_in_the_arch
     tiering = scene.tiering()
     (remote,) = tiering.archive.topic.catalog.partitions.values()
     assert {await tiering.files.oldest_open(Source.of(remote.name, segment)) for segment in remote.finished} <= {None, 14}
+
+
+@pytest.mark.parametrize("is_committed", [True, False])
+@on_stage()
+async def test_tiering_is_turned_on_again_while_a_deletion_is_uncertain(scene: Scene, is_committed: bool) -> None:
+    await scene.create(local_retention_bytes=-2)
+    await scene.write(9)
+    await scene.until_uploaded()
+    topic, keys = scene.tiering().archive.topic, set(scene.keys(""))
+    with mock.patch.object(topic, "append", side_effect=StoreError("no answer")) as append:
+        await scene.configure(remote_storage_enable="false", remote_log_delete_on_disable="true")
+        await scene.until(lambda: append.called)
+        await scene.configure(remote_storage_enable="true", local_retention_bytes=0)
+        await asyncio.sleep(QUIET_S)
+    if is_committed:
+        await topic.append(*append.call_args_list[0].args)
+    await scene.until(lambda: keys.isdisjoint(scene.keys("")))
+    await scene.until_remote()
+    assert await scene.read() == scene.written
+
+
+@pytest.mark.parametrize("is_missing", [True, False])
+@on_stage(3)
+async def test_a_new_follower_continues_after_the_next_segment_if_one_is_unusable(scene: Scene, is_missing: bool) -> None:
+    await scene.create(2, local_retention_bytes=4 * BATCH_BYTES)
+    await scene.write(9)
+    await scene.until_uploaded()
+    await scene.until(lambda: scene.log().log_start_offset == 3)
+    key = [key for key in scene.keys(".indexes") if int(key.rpartition("/")[2][:20]) < 3][-1]
+    content = scene.store.objects.pop(key)
+    if not is_missing:
+        scene.store.objects[key] = content[:-1] + b"?"
+    await scene.move_to(3)
+    assert await scene.read(3) == scene.written[3:]
+    assert [key in problem for problem in scene.cluster.failures] == [True]
+    scene.cluster.failures.clear()
+
+
+@pytest.mark.parametrize("is_killed", [True, False])
+@on_stage(3)
+async def test_reads_and_uploads_continue_soon_while_the_former_leader_stays_down(scene: Scene, is_killed: bool) -> None:
+    await scene.create(2, 3, 1)
+    await scene.write(6)
+    await scene.until_remote(3)
+    await (scene.cluster.kill(2, power_loss=True) if is_killed else scene.cluster.stop(2))
+    await scene.until(lambda: scene.leader() == 3)
+    async with asyncio.timeout(QUIET_S):
+        assert await scene.read() == scene.written
+        await scene.write(3)
+        await scene.until_uploaded()
+
+
+@on_stage(3)
+async def test_a_group_topic_that_can_not_be_created_holds_up_no_connection(scene: Scene) -> None:
+    """The fetches of a consumer wait behind its FindCoordinator."""
+
+    async def find() -> int:
+        answer = await scene.ask_leader(ApiKey.FIND_COORDINATOR, {"key_type": 0, "coordinator_keys": ["billing"]}, version=4)
+        return answer.coordinators[0].error_code
+
+    await scene.create(2)
+    await scene.cluster.stop(3)
+    for _ in range(4):
+        await find()
+    async with asyncio.timeout(0.5):
+        assert await find() == ErrorCode.coordinator_not_available
+    await scene.start(3)
+    await find()
+    await asyncio.sleep(QUIET_S)
+    assert await find() == ErrorCode.none
+
+
+@on_stage()
+async def test_a_segment_is_uploaded_once_it_has_lagged_by_time(scene: Scene) -> None:
+    await scene.create(remote_copy_lag_ms=20_000, remote_copy_lag_bytes=-1, local_retention_bytes=-2)
+    await scene.write(4)
+    await asyncio.sleep(15)
+    assert not scene.segments()
+    await asyncio.sleep(10)
+    assert await scene.offset(LATEST_TIERED) == 3
+
+
+@on_stage()
+async def test_a_segment_is_uploaded_once_it_has_lagged_by_size(scene: Scene) -> None:
+    await scene.create(remote_copy_lag_ms=-1, remote_copy_lag_bytes=4 * BATCH_BYTES, local_retention_bytes=-2)
+    for count, last_offset in ((6, -1), (1, 2), (2, 2), (1, 5)):
+        await scene.write(count)
+        await asyncio.sleep(QUIET_S)
+        assert await scene.offset(LATEST_TIERED) == last_offset
+
+
+@on_stage(3)
+async def test_segments_leave_all_disks_at_their_local_age_and_the_archive_at_the_retention(scene: Scene) -> None:
+    await scene.create(local_retention_bytes=-2, local_retention_ms=15_000, retention_ms=30_000)
+    await scene.write(7)
+    for pause_s, starts in ((10, (0, 0)), (12, (0, 7)), (15, (7, 7))):
+        await asyncio.sleep(pause_s)
+        assert {(scene.log(node_id).earliest_offset, scene.log(node_id).log_start_offset) for node_id in (1, 2, 3)} == {starts}
+        assert await scene.read(starts[0]) == scene.written[starts[0] :]
+    await scene.until(lambda: not scene.segments())
+
+
+@on_stage()
+async def test_segments_of_several_blocks_are_read_from_any_offset(scene: Scene) -> None:
+    await scene.create(segment_bytes=3 * BLOCK_BYTES)
+    scene.store.set_fault(StoreFault.DOWN)  # So that whole segments are uploaded.
+    for offset in range(40):
+        scene.written.append((offset, random.Random(offset).randbytes(BLOCK_BYTES // 7)))
+        data = [{"index": 0, "records": encode_batch([Record(0, T0 + offset, None, scene.written[-1][1])])}]
+        await scene.ask_leader(ApiKey.PRODUCE, {"acks": -1, "timeout": 4500, "topic_data": [{"name": TOPIC, "partition_data": data}]})
+    scene.store.set_fault(None)
+    await scene.until_remote()
+    assert max(len(scene.store.objects[key]) for key in scene.keys(".log")) > 2 * BLOCK_BYTES
+    for offset, size_bytes in ((27, 1), (6, BLOCK_BYTES // 2), (0, 4 * BLOCK_BYTES)):  # The batches at 6 and 26 cross the end of a block.
+        assert await scene.read(offset, size_bytes=size_bytes) == scene.written[offset:]
+    assert await scene.offset(T0 + 33) == 33
+
+
+@on_stage()
+async def test_records_that_the_catalog_has_lost_are_an_error_and_nothing_is_deleted(scene: Scene) -> None:
+    await scene.create()
+    await scene.write(3)
+    await scene.until_remote()
+    catalog = scene.cluster.nodes[1].broker.replicas.led(REMOTE_METADATA_TOPIC, 0)
+    end_offset = catalog.log.log_end_offset
+    await scene.write(3)
+    await scene.until_remote()
+    keys = set(scene.keys(""))
+    catalog.log.truncate_to(end_offset)  # As after an unclean election that an operator has asked for.
+    await scene.cluster.stop(1)  # This saves a snapshot with the lost records.
+    await scene.start(1)
+    await scene.write(3)
+    await scene.until_remote()
+    await asyncio.sleep(QUIET_S)
+    assert await scene.offset(EARLIEST) == 0 and keys < set(scene.keys(""))
+    assert [bool(found.records) for offset in (0, 6) for found in await scene.fetch({0: offset})] == [True, True]
+    assert (await scene.fetch({0: 3}))[0].error_code == ErrorCode.kafka_storage_error
+    assert ["names no segment" in problem for problem in scene.cluster.failures] == [True]
+    scene.cluster.failures.clear()

@@ -214,7 +214,7 @@ class DirectoryMoves(OccasionalWork):
                 if log.earliest_offset < log.log_start_offset and (
                     copy.earliest_offset > log.earliest_offset or copy.log_start_offset != log.log_start_offset
                 ):
-                    await _begin_after_tiered(log, copy)
+                    await self._begin_after_tiered(log, copy)
                     continue
                 _align(log, copy)
             except FilesHeld:
@@ -242,6 +242,19 @@ class DirectoryMoves(OccasionalWork):
                 await self._clock.sleep_ms(min(pause_ms, PAUSE_MS))
                 self._require(move, partition, log)
             await asyncio.sleep(0)
+
+    async def _begin_after_tiered(self, log: Log, copy: Log) -> None:
+        """Let the copy begin where the local records of a tiered log do, with the epochs and producers of the others. Raises FilesHeld, _Ended."""
+        changes, offset = log.segments.changes, log.log_start_offset
+        copy.require_free()
+        copy.truncate_fully_and_start_at(log.earliest_offset)
+        try:
+            snapshot = await log.snapshot_at(offset)
+        except KafkaStorageError as error:
+            self._logs.log_failed(log, error)
+            raise _Ended(str(error)) from error
+        if snapshot is None or not await copy.continue_at(offset, log.epochs.entries(), snapshot, is_wanted=lambda: changes == log.segments.changes):
+            raise FilesHeld(f"{log.topic_partition} has changed")
 
     async def _read(self, log: Log, start_offset: Offset) -> Buffer | None:
         """Return the next batches of the source, or None if it was cut meanwhile. Raises _Ended, CorruptMessage."""
@@ -278,16 +291,6 @@ class DirectoryMoves(OccasionalWork):
 
 class _Ended(Exception):
     """A move can't go on."""
-
-
-async def _begin_after_tiered(log: Log, copy: Log) -> None:
-    """Let the copy begin where the local records of a tiered log do, with the epochs and producers of the others. Raises FilesHeld."""
-    changes, offset = log.segments.changes, log.log_start_offset
-    copy.require_free()
-    copy.truncate_fully_and_start_at(log.earliest_offset)
-    snapshot = await log.snapshot_at(offset)
-    if snapshot is None or not await copy.continue_at(offset, log.epochs.entries(), snapshot, is_wanted=lambda: changes == log.segments.changes):
-        raise FilesHeld(f"{log.topic_partition} has changed")
 
 
 def _align(log: Log, copy: Log) -> None:

@@ -17,7 +17,7 @@ from raftlog.core.tiering.objects import BLOCK_BYTES, INDEXES, LOG
 from raftlog.core.tiering.retention import PARTS_PER_SLICE, start_after_deletions
 from raftlog.core.tiering.segments import Part
 from raftlog.environment import Buffer
-from raftlog.errors import CorruptMessage, OffsetOutOfRange, RequestTimedOut, StoreError
+from raftlog.errors import CorruptMessage, ObjectDamaged, ObjectMissing, OffsetOutOfRange, RequestTimedOut, StoreError
 from raftlog.ids import REMOTE_METADATA_TOPIC, LeaderEpoch, Offset, ProducerId
 from raftlog.protocol.batches import HEADER_BYTES, iterate_batches, parse_header, size_at, verify
 from raftlog.protocol.control_records import encode_skip
@@ -92,15 +92,18 @@ class ArchivedLogs:
         return tier.copied_end if tier.copied_end > partition.log.earliest_offset else None
 
     async def end_after(self, partition: Partition, offset: Offset, *, is_in_leader: Callable[[LeaderEpoch, Offset], Awaitable[bool]]) -> RemoteEnd:
-        name = remote_name(partition)
+        name, error = remote_name(partition), StoreError(f"no segment in the archive reaches offset {offset} of the leader's log")
         for segment in sorted((await self._archive.topic.sync()).of(name).reaching(offset), key=lambda segment: segment.end_offset):
             if await is_in_leader(segment.epoch_at(segment.end_offset), segment.end_offset):
                 source = Source.of(name, segment)
-                indexes = await self._files.indexes(source)
-                await self._files.producers(source, indexes)  # Only to check them.
-                with self._files.checking(source, INDEXES):
-                    return RemoteEnd(segment.end_offset, EpochCache.from_text(bytes(indexes.epochs).decode()).entries(), indexes.producers)
-        raise StoreError(f"no segment in the archive reaches offset {offset} of the leader's log")
+                try:
+                    indexes = await self._files.indexes(source)
+                    await self._files.producers(source, indexes)  # Only to check them.
+                    with self._files.checking(source, INDEXES):
+                        return RemoteEnd(segment.end_offset, EpochCache.from_text(bytes(indexes.epochs).decode()).entries(), indexes.producers)
+                except (ObjectDamaged, ObjectMissing) as damage:  # The next segment may do.
+                    error = damage
+        raise error
 
     # --- Fetches ---
 

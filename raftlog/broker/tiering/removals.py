@@ -63,6 +63,8 @@ class Removals:
         log = tier.partition.log
         if tier.partition.leading is None or self._replicas.is_cut_off or self._archive.settings.archive_read_only:
             return []
+        if doomed := tier.doomed(remote):  # Even if tiering is on again: no local segment is deleted until their state is certain.
+            return doomed
         is_off = not log.config.remote_storage_enable and log.config.remote_log_delete_on_disable
         early = takewhile(lambda segment: is_off or segment.start_offset < log.earliest_offset, remote.finished)
         found = list(islice((segment for segment in early if is_off or segment.end_offset <= log.earliest_offset), SEGMENTS_PER_STEP))
@@ -85,6 +87,7 @@ class Removals:
                 await tier.update(catalog)
                 if not (segments := self.needless(tier, catalog.of(tier.name))):
                     return
+                tier.removing, tier.removing_for = segments, tier.partition.leading
                 await self.remove(tier.name, segments)
 
     async def remove(self, name: RemoteName, segments: Sequence[RemoteSegment]) -> None:

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Sequence
 
 from raftlog.broker.replication.partition import Partition
 from raftlog.core.replication.leader import LeaderState
 from raftlog.core.tiering.catalog import Catalog
 from raftlog.core.tiering.retention import PARTS_PER_SLICE
-from raftlog.core.tiering.segments import RemoteName, RemotePartition
+from raftlog.core.tiering.segments import RemoteName, RemotePartition, RemoteSegment, SegmentState
 from raftlog.core.tiering.status import Stored
 from raftlog.core.tiering.waiting import Waiting
 from raftlog.ids import NO_TIMESTAMP, Offset
@@ -32,6 +33,8 @@ class Tier:
         self.retries: dict[str, tuple[int, int]] = {}  # For each kind of work: its failures in a row, and the monotonic time of the next attempt.
         self.pending: Extract | None = None  # An upload that has started, and is tried again after a failure.
         self.pending_for: LeaderState | None = None
+        self.removing: Sequence[RemoteSegment] = ()  # The last segments whose deletion was asked for.
+        self.removing_for: LeaderState | None = None
         self.counted: tuple[object, Stored, Stored] | None = None  # See status.py.
         self._basis: tuple[object, ...] = ()
 
@@ -59,6 +62,15 @@ class Tier:
         segment = None if self.pending is None or self.pending_for is not leading else self.pending.segment
         return segment is not None and segment.start_offset <= self.copied_end < segment.end_offset
 
+    def doomed(self, remote: RemotePartition) -> list[RemoteSegment]:
+        """Return the segments with records of this log whose deletion may be committed at any moment, even if the request has failed."""
+        return [
+            segment
+            for segment in (self.removing if self.removing_for is self.partition.leading else ())
+            if segment.end_offset > self.partition.log.earliest_offset
+            and remote.state_of(segment.id) in (SegmentState.COPY_STARTED, SegmentState.COPY_FINISHED)
+        ]
+
     def note_time(self, *, now_ms: int) -> None:
         """Note how far the log is at this wall time. Followers do so, too, because they may become the leader."""
         self.committed.note(self.partition.high_watermark, now_ms=now_ms)
@@ -78,8 +90,14 @@ class Tier:
 
     def may_trim(self, catalog: Catalog, *, now_ms: int) -> bool:
         """Return True if the first local segment is complete in the archive, and may be too old or too much. `now_ms` is wall time."""
-        log = self.partition.log
-        if len(log.segments) < 2 or log.is_copied or not log.config.remote_storage_enable or self._basis != self._state(catalog.of(self.name)):
+        log, remote = self.partition.log, catalog.of(self.name)
+        if (
+            len(log.segments) < 2
+            or log.is_copied
+            or not log.config.remote_storage_enable
+            or self._basis != self._state(remote)
+            or self.doomed(remote)
+        ):
             return False
         return log.segments.bases[1] <= min(self.copied_end, log.flusher.recovery_point) and is_beyond_local(log, now_ms=now_ms)
 
