@@ -13,6 +13,7 @@ from raftlog.core.tiering.copies import Head, Listing, Stamp
 from raftlog.core.tiering.objects import key_of
 from raftlog.core.tiering.progress import Position
 from raftlog.core.tiering.segments import RemoteName
+from raftlog.core.tiering.takes import Take
 from raftlog.environment import ObjectStore
 from raftlog.errors import ObjectDamaged, ObjectMissing
 from raftlog.ids import NO_LEADER_EPOCH, LeaderEpoch, Offset
@@ -96,7 +97,7 @@ class RestoredPartition:
 
 
 async def choose(
-    store: ObjectStore, downloads: Downloads, segments: Segments, listing: Listing, position: Position | None, kind: Kind
+    store: ObjectStore, downloads: Downloads, segments: Segments, listing: Listing, position: Position | None, kind: Kind, take: Take | None
 ) -> RestoredPartition:
     """Return a partition whose copy is downloaded. A damaged copy gives way to an older one, and is named in `losses`. Raises StoreError."""
     name, problems, missing_count = segments.name, list[str](), 0
@@ -105,6 +106,9 @@ async def choose(
         found, head = RestoredPartition(name, segments, position, kind.is_excluded), None
         try:
             head = await read_head(store, name, listing, notice=problems.append, before=before)
+            if head is not None and take is not None and head.stamp.generation < take.generation:
+                problems.append("its copy is from before archive.claim=take, and may have the records of the other cluster")
+                head = None if kind.is_tiered else head
             if _take(found, head, kind) and head is not None:
                 found.copy = await downloads.get(name, head, after=found.lineage, is_kept=kind.is_kept)
         except (ObjectMissing, ObjectDamaged) as error:

@@ -16,6 +16,7 @@ from raftlog.core.log.epochs import EpochCache
 from raftlog.core.log.producers import ProducerStates
 from raftlog.core.tiering.objects import INDEXES, LOG, MANIFEST, Indexes, Manifest, key_of, topic_of
 from raftlog.core.tiering.segments import RemoteName, RemotePartition, RemoteSegment, SegmentState
+from raftlog.core.tiering.takes import Take
 from raftlog.environment import ObjectStore, StoredObject
 from raftlog.errors import ObjectMissing
 from raftlog.ids import NO_LEADER_EPOCH, LeaderEpoch, Offset
@@ -103,6 +104,7 @@ class SegmentReader:
         self.kafka_ms = 0  # When Apache Kafka began to upload the newest of its segments that were read.
         self._store = store
         self._manifests: dict[str, Described | str] = {}  # A string says why one can't be read.
+        self._generations: dict[str, int | None] = {}
 
     def note(self, stored: StoredObject) -> None:
         """Add an object to `listed`, if it is one of a segment."""
@@ -135,10 +137,11 @@ class SegmentReader:
             self._manifests[listed.key] = f"{listed.key}{MANIFEST} can't be used: {error}"
         else:
             self._manifests[listed.key] = Described(segment, manifest.indexes_bytes, manifest.segment_indexes.transaction is not None)
+            self._generations[listed.key] = manifest.remote_log_segment_metadata.raftlog_generation
             if manifest.checksums is None:
                 self.kafka_ms = max(self.kafka_ms, segment.started_ms)
 
-    async def segments_of(self, name: RemoteName, *, start_offset: Offset, retention: Retention) -> Segments:
+    async def segments_of(self, name: RemoteName, *, start_offset: Offset, retention: Retention, take: Take | None = None) -> Segments:
         """Choose the records of a partition whose manifests were read. Its log is known to begin at `start_offset`, or later."""
         found = Segments(name)
         for listed in self.listed.get(name, {}).values():
@@ -147,6 +150,8 @@ class SegmentReader:
                 continue
             if isinstance(described := self._manifests[listed.key], str):
                 found.damaged.append(Damage(listed.start_offset, None, described))
+            elif take is not None and take.disowns(name.topic_id, described.segment.id, self._generations[listed.key]):
+                continue
             elif problem := await self._incomplete(listed, described):
                 found.damaged.append(Damage(listed.start_offset, described.segment, problem))
             else:

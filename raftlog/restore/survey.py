@@ -23,7 +23,7 @@ from raftlog.restore.downloads import Downloads
 from raftlog.restore.partitions import Kind, RestoredPartition, choose
 from raftlog.restore.segments import Retention, SegmentReader
 from raftlog.restore.topics import TIERED, Chosen, Selection, choose_topics
-from raftlog.storage.archived_cluster import note_keys, read_deleted, read_state
+from raftlog.storage.archived_cluster import note_keys, read_deleted, read_state, read_takes
 from raftlog.storage.archived_copies import read_progress
 from raftlog.text.display import counted, iso_time
 
@@ -41,7 +41,7 @@ _Item = TypeVar("_Item")
 
 @dataclass(frozen=True, slots=True)
 class Survey:
-    """What a restore brings back. `schemas` are the topics of schema registries. `outdated` says why the state is not the last one."""
+    """What a restore brings back. `schemas` are the topics of schema registries. `outdated` has the losses that concern all partitions."""
 
     state: State
     chosen: Chosen
@@ -100,10 +100,11 @@ class Surveyor:
         store, reader, notices, outdated = self._store, self._segments, list[str](), list[str]()
         state = await read_state(store, notice=outdated.append)
         deleted = await read_deleted(store, notice=notices.append)
-        positions = await read_progress(store, notice=notices.append)  # Before the listing, which then has all that they speak of.
+        positions = await read_progress(store, notice=notices.append, notes=deleted)  # Before the listing, which then has all that they speak of.
+        takes = await read_takes(store, notice=outdated.append)
         listings = await self._list()
         noted = (await note_keys(store)).keys() - state.image.topic_names.keys()
-        unnoted = [name for name in (*reader.listed, *listings) if name.topic_id not in noted]
+        unnoted = [name for name in (*reader.listed, *listings) if name.topic_id not in noted and name.topic_id not in takes]
         former = replace(self._settings, **{KEYS[name].field: _former_value(state, name) for name in FORMER_SETTINGS})
         schemas = former.archive_schemas_topics
         chosen = choose_topics(state.image, deleted, unnoted, self._selection, self._settings, schemas=schemas, node_count=self._node_count)
@@ -125,11 +126,11 @@ class Surveyor:
         found: dict[RemoteName, RestoredPartition] = {}
 
         async def look_at(name: RemoteName) -> None:
-            position = positions.get((name.topic_id, name.partition))
+            position, take = positions.get((name.topic_id, name.partition)), takes.get(name.topic_id)
             config, last_ms = configs[name.topic], max(state.head.written_ms, 0 if position is None else position.written_ms)
             retention = Retention(config.retention_ms, config.retention_bytes, last_ms) if config.deletes else Retention()
-            segments = await reader.segments_of(name, start_offset=0 if position is None else position.start_offset, retention=retention)
-            found[name] = await choose(store, self._downloads, segments, listings.get(name, {}), position, kinds[name.topic])
+            segments = await reader.segments_of(name, start_offset=0 if position is None else position.start_offset, retention=retention, take=take)
+            found[name] = await choose(store, self._downloads, segments, listings.get(name, {}), position, kinds[name.topic], take)
 
         await for_each(names, look_at, at_once=PARTITIONS_AT_ONCE, text="reading partitions", on_progress=self._on_progress)
         partitions: dict[TopicName, list[RestoredPartition]] = {}

@@ -9,10 +9,11 @@ from collections.abc import Callable
 from random import Random
 from typing import Final
 
-from raftlog.core.tiering import owners
+from raftlog.core.tiering import owners, takes
 from raftlog.core.tiering.envelope import pack, unpack
 from raftlog.core.tiering.owners import FORMER_IDS_MAX, OWNERS, Link, link_key, link_number
 from raftlog.core.tiering.state import DELETED, STATES, DeletedTopic, State, decode_note, decode_state, note_topic_id, state_stamp
+from raftlog.core.tiering.takes import Take, take_key
 from raftlog.environment import ObjectStore
 from raftlog.errors import ObjectDamaged, ObjectMissing, StoreError
 from raftlog.ids import TopicId
@@ -68,10 +69,24 @@ async def take_over(store: ObjectStore, *, cluster_id: str, now_ms: int, random:
             chance=random.randbytes(16).hex(),
             cluster_id=cluster_id,
             former_ids=(*owner.former_ids, owner.cluster_id)[-FORMER_IDS_MAX:],
+            takes=owner.takes,
             written_ms=now_ms,
         )
         await add_link(store, made)
     raise StoreError("the archive could not be taken over, because its cluster renews its claim all the time: stop that cluster, or try again")
+
+
+async def read_takes(store: ObjectStore, *, notice: Callable[[str], None]) -> dict[TopicId, Take]:
+    """Return the last use of `archive.claim=take` by a cluster that had each topic. `notice` gets a line for each one that can't be read."""
+    owner, found = await read_owner(store), dict[TopicId, Take]()
+    for key in map(take_key, () if owner is None else owner.takes):
+        try:
+            take = unpack(key, await store.get(key), Take, version=takes.VERSION)
+        except (ObjectMissing, ObjectDamaged) as error:
+            notice(f"{error}. Without it, the records of two copies of the cluster may be mixed")
+        else:
+            found |= dict.fromkeys(take.segments, take)
+    return found
 
 
 async def state_keys(store: ObjectStore) -> list[str]:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import struct
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Iterable
 from typing import Final
 
 from raftlog.core.tiering import copies, progress
@@ -16,6 +16,7 @@ from raftlog.core.tiering.envelope import unpack
 from raftlog.core.tiering.objects import BLOCK_BYTES, LOG, MANIFEST, Manifest
 from raftlog.core.tiering.progress import PROGRESS, Position, Progress, positions_of
 from raftlog.core.tiering.segments import RemoteName
+from raftlog.core.tiering.state import DeletedTopic
 from raftlog.environment import ObjectStore
 from raftlog.errors import ObjectDamaged, ObjectMissing, StoreError
 from raftlog.ids import TopicId
@@ -113,8 +114,15 @@ def _described(name: RemoteName, piece: Piece) -> str:
     return f"{copy_key(name, piece.stamp)}{LOG}, which has the offsets {piece.start_offset} to {piece.end_offset - 1},"
 
 
-async def read_progress(store: ObjectStore, *, notice: Callable[[str], None]) -> dict[tuple[TopicId, int], Position]:
-    """Return the last that brokers have said about each partition, by topic id and index. `notice` gets a line for each damaged object."""
+async def read_progress(
+    store: ObjectStore, *, notice: Callable[[str], None], notes: Iterable[DeletedTopic] = ()
+) -> dict[tuple[TopicId, int], Position]:
+    """Return the last that brokers have said about each partition, by topic id and index. `notes` keep that for deleted topics."""
+    return positions_of([*await read_reports(store, notice=notice), *(report for note in notes for report in note.head.progress)])
+
+
+async def read_reports(store: ObjectStore, *, notice: Callable[[str], None]) -> list[Progress]:
+    """Return the reports of all brokers. `notice` gets a line for each damaged one."""
     found: dict[str, Progress | None] = {}
     for _ in range(ATTEMPTS_MAX):
         try:
@@ -123,7 +131,7 @@ async def read_progress(store: ObjectStore, *, notice: Callable[[str], None]) ->
                     found[key] = await _read_progress(store, key, notice)
         except ObjectMissing:
             continue
-        return positions_of(each for each in found.values() if each is not None)
+        return [each for each in found.values() if each is not None]
     raise StoreError(f"the archive lists objects below {PROGRESS} that it does not have")
 
 

@@ -84,12 +84,14 @@ class Archive:
 
         The claim is confirmed between each write and its check: otherwise both could have gone to a drive that was not mounted.
         """
-        indexes, manifest = encode_objects(name, found.segment, found.indexes, found.blocks, broker_id=self.settings.node_id)
+        generation = self.claim.generation
+        indexes, manifest = encode_objects(name, found.segment, found.indexes, found.blocks, broker_id=self.settings.node_id, generation=generation)
         self.copies.count += 1
         try:
             await self.store.put_parts(key + LOG, self._paced(content))
             await self.store.put(key + INDEXES, indexes)
-            await self.claim.confirm()  # A restore counts each segment that has a manifest.
+            if (await self.claim.confirm()).generation != generation:  # A restore counts each segment that has a manifest.
+                raise StoreError("the archive was claimed anew during an upload")
             await self._require_size(key + LOG, found.segment.size_bytes)
             await self._require_size(key + INDEXES, len(indexes))
             await self.store.put(key + MANIFEST, manifest)

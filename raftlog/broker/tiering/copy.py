@@ -26,6 +26,7 @@ from raftlog.broker.tiering.uploads import DUE_SHARE
 from raftlog.core.log.producers import ProducerStates
 from raftlog.core.tiering.copies import HEAD, Head, Listing, Piece, Stamp, Stray, copy_key, head_stamps, unmerged_count
 from raftlog.core.tiering.objects import LOG
+from raftlog.core.tiering.owners import Link
 from raftlog.errors import ObjectDamaged, StoreError
 from raftlog.ids import INTERNAL_TOPICS, Offset
 from raftlog.storage.archived_copies import get_head, list_copy
@@ -174,9 +175,9 @@ class Copy:
 
     async def step(self, *, may_be_large: bool) -> bool:
         """Do what is due, with one piece at most. Return True if more should follow at once."""
-        generation = (await self._archive.claim.confirm()).generation  # While the store is down, nothing is read from the disk.
-        if generation != self._generation:
-            await self._load(generation)
+        link = await self._archive.claim.confirm()  # While the store is down, nothing is read from the disk.
+        if link.generation != self._generation:
+            await self._load(link)
         if self._is_sweep_due() or self._is_removal_due():
             await self._delete_needless()
         if not self._generation:
@@ -196,9 +197,9 @@ class Copy:
             self._draft.next = None
             return False
 
-    async def _load(self, generation: int) -> None:
+    async def _load(self, link: Link) -> None:
         """Find out what the store has, and whether this log can continue it."""
-        archive, led = self._archive, self.led
+        archive, led, generation = self._archive, self.led, link.generation
         self._forget()
         listing = await list_copy(archive.store, led.name)
         stamps = head_stamps(listing)
@@ -210,7 +211,7 @@ class Copy:
         self._counter = max([self._counter, *(stamp.counter for stamp, _ in listing)])
         self._generation, self._newest, self._has_objects = generation, stamps[0] if stamps else None, bool(listing)
         if head is not None and led.is_current:
-            self._adopt(head, listing)
+            self._adopt(head, listing, is_foreign=head.stamp.generation < link.taken_generation)
 
     async def _newest_head(self, stamps: list[Stamp]) -> Head | None:
         if not stamps:
@@ -223,22 +224,23 @@ class Copy:
             logger.warning("copying %s to the archive again: %s", self.led.name, error)
             return None
 
-    def _adopt(self, head: Head, listing: Listing) -> None:
+    def _adopt(self, head: Head, listing: Listing, *, is_foreign: bool) -> None:
+        """The head of an earlier owner is never continued. Its epochs may mean other records, or a restore may have found it damaged."""
         led, log = self.led, self.led.partition.log
         self.strays = head.strays
         if led.name.topic in INTERNAL_TOPICS and head.stamp.generation != self._generation:
             return  # A restore writes these logs anew.
-        if not head.is_part_of(log.epochs, start_offset=log.log_start_offset, end_offset=log.log_end_offset):
+        if is_foreign or not head.is_part_of(log.epochs, start_offset=log.log_start_offset, end_offset=log.log_end_offset):
             if head.pieces:
                 self.strays = (*head.strays, Stray(self._archive.clock.wall_ms(), head.pieces))[-STRAYS_MAX:]
                 logger.warning(
-                    "the archive has records of %s that the log has lost. The pieces up to %s stay for archive.deleted.topics.retention.ms",
+                    "the archive has records of %s that the log may have lost. The pieces up to %s stay for archive.deleted.topics.retention.ms",
                     led.name,
                     copy_key(led.name, head.pieces[-1].stamp) + LOG,
                 )
         elif (piece := head.missing(listing)) is not None:
             logger.warning("copying %s to the archive again: %s is missing or incomplete", led.name, copy_key(led.name, piece.stamp) + LOG)
-        elif head.start_offset <= log.log_start_offset:  # A former leader may have had less on its disk.
+        elif head.stamp.generation == self._generation and head.start_offset <= log.log_start_offset:  # A former leader may have had less on disk.
             self._changes, named = log.segments.changes, set(head.named())
             self._accept(head, needs_sweep=any(stamp not in named for stamp, _ in listing))
 

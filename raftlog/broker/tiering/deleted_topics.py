@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Container, Iterable, Mapping
+from contextlib import suppress
 from typing import Final
 
 from msgspec.structs import replace
@@ -23,12 +24,14 @@ from raftlog.core.metadata.image import MetadataImage
 from raftlog.core.tiering.copies import COPIES
 from raftlog.core.tiering.envelope import NewerFormat
 from raftlog.core.tiering.objects import topic_folder, topic_of
+from raftlog.core.tiering.progress import Entry, Progress
 from raftlog.core.tiering.segments import RemoteName
 from raftlog.core.tiering.state import DeletedTopic, State, encode_note
 from raftlog.errors import ObjectDamaged, StoreError
 from raftlog.ids import REMOTE_METADATA_TOPIC, TopicId, TopicName
 from raftlog.slices import in_slices
 from raftlog.storage.archived_cluster import note_keys, read_note
+from raftlog.storage.archived_copies import read_reports
 
 PURGING: Final = "deleting the objects of deleted topics from the archive"
 REMEMBERED_MAX: Final = 10_000  # Of further topics that no state had, the archive keeps the objects, but they can't be restored.
@@ -73,17 +76,32 @@ class DeletedTopics:
                 missing[topic_id] = seen
             if count % ITEMS_PER_SLICE == 0:
                 await asyncio.sleep(0)
-        waiting = iter(missing.values())
+        waiting, reports = iter(missing.values()), await self._reports_on(missing) if missing else {}
 
         async def write() -> None:
             for topic, configs in waiting:
                 if topic.name != REMOTE_METADATA_TOPIC:  # A restore makes a new one.
-                    await self._put(DeletedTopic(replace(state.head, is_deleted=topic.topic_id in image.deletions), topic, configs))
+                    head = replace(state.head, is_deleted=topic.topic_id in image.deletions, progress=tuple(reports.get(topic.topic_id, ())))
+                    await self._put(DeletedTopic(head, topic, configs))
                 self._last_seen.pop(topic.topic_id, None)
 
         for result in await asyncio.gather(*(write() for _ in range(min(NOTES_AT_ONCE, len(missing)))), return_exceptions=True):
             if result is not None:
                 raise result
+
+    async def _reports_on(self, topic_ids: Container[TopicId]) -> dict[TopicId, list[Progress]]:
+        """Return what the brokers have said about some topics. Only that tells a restore which of their records were deleted."""
+        found: dict[TopicId, list[Progress]] = {}
+        with suppress(NewerFormat):  # Waiting for an upgrade would leave the archive without a new state.
+            for report in await read_reports(self._archive.store, notice=logger.warning):
+                entries: dict[TopicId, list[Entry]] = {}
+                for entry in report.entries:
+                    if entry.topic_id in topic_ids:
+                        entries.setdefault(entry.topic_id, []).append(entry)
+                for topic_id, own in entries.items():
+                    found.setdefault(topic_id, []).append(replace(report, entries=own))
+                await asyncio.sleep(0)
+        return found
 
     async def _put(self, note: DeletedTopic) -> None:
         content = await in_slices(encode_note(note))

@@ -6,6 +6,7 @@ can't know whether it is such a copy, so it first gives a running original the t
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections.abc import Collection
 from contextlib import suppress
@@ -22,10 +23,13 @@ from raftlog.core.controller.config_changes import Operation
 from raftlog.core.metadata.entities import EMPTY
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.core.metadata.records import RESOURCE_BROKER
+from raftlog.core.tiering import takes
+from raftlog.core.tiering.envelope import pack
 from raftlog.core.tiering.objects import topic_of
 from raftlog.core.tiering.owners import ALL_BROKERS, MISSING, NEW, TAKE, Link, Token, generation_of, has_claimed, link_key, tokens_of
+from raftlog.core.tiering.takes import Take, take_key
 from raftlog.errors import ApiError, RequestTimedOut, StoreError, error_for
-from raftlog.ids import BrokerEpoch
+from raftlog.ids import BrokerEpoch, TopicId
 from raftlog.protocol.apis import ApiKey
 from raftlog.storage.archived_cluster import add_link, link_numbers, read_owner
 
@@ -102,7 +106,7 @@ class Renewals:
                 return 0
             if found is not None and request == TAKE and found.cluster_id == claim.cluster_id and found.token not in tokens:
                 logger.warning("taking the archive from a copy of this cluster, as %s=%s asks", CLAIM_SETTING, TAKE)
-                await self._link(found, generation=max(found.generation, generation_of(tokens)) + 1, period_ms=0, obsolete=())
+                await self._take(found, generation=max(found.generation, generation_of(tokens.keys() - {self._pending})) + 1)
                 return 0
         owner = await claim.own_link(must_be_witnessed=False)
         if not claim.is_witnessed(owner) and (left_ms := self._wait_left_ms(owner)) > 0:
@@ -111,7 +115,8 @@ class Renewals:
             logger.warning("%s=%s is removed without an effect: this cluster has its archive", CLAIM_SETTING, request)
         obsolete = [token.config_name for token in tokens if token[:2] < (owner.generation, owner.number - 1)]
         period = period_ms(archive.settings)
-        await self._link(owner, generation=owner.generation, period_ms=period, obsolete=[*obsolete, CLAIM_SETTING] if request else obsolete)
+        token = await self._commit(owner.generation, owner.number + 1, [*obsolete, CLAIM_SETTING] if request else obsolete)
+        await self._add(token, former_ids=owner.former_ids, taken=owner.takes, period_ms=period)
         if (owner.number + 1) % LINKS_KEPT == 0:
             await archive.store.delete([link_key(number) for number in await link_numbers(archive.store) if 0 < number <= owner.number - LINKS_KEPT])
         return period
@@ -125,12 +130,24 @@ class Renewals:
                 logger.info("uploads begin in %.0f s, unless a copy of this cluster uses the archive", wait_ms / 1000)
         return self._awaited[1] + wait_ms - now_ms
 
-    async def _link(self, owner: Link, *, generation: int, period_ms: int, obsolete: Collection[str]) -> None:
-        """Try to add the link after `owner`. The next look at the store shows who has won."""
-        token = await self._commit(generation, owner.number + 1, obsolete)
-        await self._add(token, former_ids=owner.former_ids, period_ms=period_ms)
+    async def _take(self, owner: Link, *, generation: int) -> None:
+        """Tell later restores which segments are this cluster's, and try to add the link after `owner`."""
+        archive, store = self._archive, self._archive.store
+        token = await self._commit(generation, owner.number + 1, ())
+        ids: dict[TopicId, list[bytes]] = {topic_id: [] for topic_id in self._metadata.image.topic_names}
+        for remote in list((await archive.topic.sync()).partitions.values()):
+            if remote.name.topic_id in ids:
+                ids[remote.name.topic_id] += [*remote.unfinished, *(segment.id for segment in remote.finished)]
+                await asyncio.sleep(0)
+        content = pack(Take(generation=generation, segments={topic_id: frozenset(own) for topic_id, own in ids.items()}), version=takes.VERSION)
+        await store.put(take_key(token), content)
+        await archive.claim.require_archive()  # Otherwise the write and its check could both go to a drive that is not mounted.
+        if await store.size(take_key(token)) != len(content):
+            raise StoreError(f"the archive has only a part of {take_key(token)}")
+        await self._add(token, former_ids=owner.former_ids, taken=(*owner.takes, token), period_ms=0)
 
-    async def _add(self, token: Token, *, former_ids: tuple[str, ...], period_ms: int) -> None:
+    async def _add(self, token: Token, *, former_ids: tuple[str, ...], taken: tuple[Token, ...], period_ms: int) -> None:
+        """Try to add a link. The next look at the store shows who has won."""
         archive = self._archive
         link = Link(
             generation=token.generation,
@@ -138,6 +155,7 @@ class Renewals:
             chance=token.chance,
             cluster_id=archive.claim.cluster_id,
             former_ids=former_ids,
+            takes=taken,
             written_ms=archive.clock.wall_ms(),
             period_ms=period_ms,
         )
@@ -179,7 +197,7 @@ class Renewals:
         generation = generation_of(tokens) + has_claimed(tokens)
         token = await self._commit(generation, 0, [token.config_name for token in tokens if token.generation < generation])
         if not has_claimed(tokens_of(self._metadata.image)):  # Otherwise this broker's image was out of date.
-            await self._add(token, former_ids=(), period_ms=0)
+            await self._add(token, former_ids=(), taken=(), period_ms=0)
 
     async def _check_place(self) -> bool:
         """Return False if the place is empty, and True if it has only segments of this cluster, from Apache Kafka. Raises StoreError."""

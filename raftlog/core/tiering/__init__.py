@@ -6,6 +6,7 @@ catalog.py      all remote segments of a cluster, as those records describe them
 objects.py      the three objects of a segment, in the layout of Aiven's plugin
 envelope.py     the version and the checksum of raftlog's own objects
 owners.py       the chain that says which cluster owns an archive
+takes.py        which segments a cluster had when it took the archive from a copy of itself
 state.py        the cluster's metadata in the archive, and the notes of deleted topics
 copies.py       the heads and pieces of partitions that are not tiered
 progress.py     what brokers tell a restore about their partitions

@@ -2,7 +2,7 @@
 
 `.log` has the batches unchanged, `.indexes` has five indexes one after the other, and `.rsm-manifest` is JSON that says where each
 index is. The manifest is written last and deleted first. The plugin does not read its field `remoteLogSegmentMetadata`, so raftlog
-keeps its checksums there.
+keeps its checksums and the owner's generation there.
 """
 
 from __future__ import annotations
@@ -106,6 +106,7 @@ class _Description(Struct, frozen=True, rename="camel"):
     event_timestamp_ms: int
     segment_leader_epochs: dict[LeaderEpoch, Offset]
     raftlog_checksums: Checksums | None = None
+    raftlog_generation: int | None = None  # That of the archive's owner.
 
 
 class Manifest(Struct, frozen=True, rename="camel", omit_defaults=True):
@@ -193,7 +194,9 @@ class Indexes(NamedTuple):
         return (AbortedTransaction(*entry[1:]) for entry in ABORTED_ENTRY.iter_unpack(memoryview(self.aborted)[first * size :]))
 
 
-def encode_objects(name: RemoteName, segment: RemoteSegment, indexes: Indexes, blocks: tuple[int, ...], *, broker_id: NodeId) -> tuple[bytes, bytes]:
+def encode_objects(
+    name: RemoteName, segment: RemoteSegment, indexes: Indexes, blocks: tuple[int, ...], *, broker_id: NodeId, generation: int | None = None
+) -> tuple[bytes, bytes]:
     """Return the content of `.indexes` and of the manifest. `blocks` are the checksums of the log."""
     content, ranges, position = b"".join(indexes), [], 0
     for index in indexes:
@@ -209,6 +212,7 @@ def encode_objects(name: RemoteName, segment: RemoteSegment, indexes: Indexes, b
         segment.started_ms,
         dict(segment.epochs),
         Checksums(crc32c(content), blocks),
+        generation,
     )
     last_chunk_bytes = (segment.size_bytes - 1) % PLUGIN_CHUNK_BYTES + 1
     chunks = _Chunks("fixed", PLUGIN_CHUNK_BYTES, segment.size_bytes, PLUGIN_CHUNK_BYTES, last_chunk_bytes)

@@ -55,12 +55,18 @@ class Link(Struct, frozen=True, kw_only=True):
     chance: str
     cluster_id: str
     former_ids: tuple[str, ...] = ()  # The clusters from which restores have taken the archive. The last one comes last.
+    takes: tuple[Token, ...] = ()  # The links that `archive.claim=take` has made, in order. See `takes.py`.
     written_ms: int
     period_ms: int = 0  # A running owner makes the next link within this time. 0: nobody needs to wait for it.
 
     @property
     def token(self) -> Token:
         return Token(self.generation, self.number, self.chance)
+
+    @property
+    def taken_generation(self) -> int:
+        """The objects of earlier generations may have the records of another copy of the cluster."""
+        return self.takes[-1].generation if self.takes else 0
 
     @property
     def first_record(self) -> ConfigRecord:

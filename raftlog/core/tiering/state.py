@@ -26,6 +26,7 @@ from raftlog.core.metadata.entities import EMPTY, Topic
 from raftlog.core.metadata.image import NOTHING, MetadataImage, partition_record
 from raftlog.core.metadata.replay import Replay
 from raftlog.core.tiering.envelope import seal, unseal
+from raftlog.core.tiering.progress import Progress
 from raftlog.environment import Buffer
 from raftlog.errors import InvalidTopic, ObjectDamaged, RaftlogError
 from raftlog.ids import CLAIM_CONFIG_PREFIX, METADATA_TOPIC, Offset, TopicId, TopicName
@@ -67,6 +68,7 @@ class Head(Struct, frozen=True, kw_only=True):
     left_out: tuple[str, ...] = ()  # The names of the dynamic broker configs that are secret.
     settings: dict[str, str] = {}  # In a state: those of its writer that a restored cluster needs, unless they have their defaults.
     is_deleted: bool = False  # In a note: a request has deleted the topic. Otherwise it is only missing, and its objects stay.
+    progress: tuple[Progress, ...] = ()  # In a note: the brokers' last reports on the topic, which they soon delete.
 
 
 class State(NamedTuple):

@@ -3,6 +3,7 @@
 run.py       one run with random faults: begin here
 plans.py     its settings and the faults of its store, also for the runs with an operator
 watch.py     the checkers of the two tiers
+backup.py    what a restore would make of the store, and its checker
 stored.py    reads batches, objects and `__remote_log_metadata` without raftlog's code
 scenes.py    a cluster that a test leads step by step
 mutants.py   planted bugs

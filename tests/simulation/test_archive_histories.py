@@ -1,0 +1,140 @@
+"""What a restore gives after the archive has changed its owner, or after a topic was deleted. Under the virtual clock."""
+
+from __future__ import annotations
+
+import asyncio
+import copy
+import random
+from typing import Any
+
+import pytest
+
+from raftlog.core.metadata.image import MetadataImage
+from raftlog.core.tiering.copies import COPIES, HEAD
+from raftlog.core.tiering.progress import PROGRESS
+from raftlog.core.tiering.takes import TAKES
+from raftlog.protocol.messages import ApiKey
+from raftlog.storage.archived_cluster import take_over
+from raftlog.testing.simulation.memory_store import StoreFault
+from tests.simulation.cluster.records import seen_in
+from tests.simulation.cluster.tiering.backup import Backup, read_backup
+from tests.simulation.cluster.tiering.scenes import BROKER_CONFIGS, TOPIC, Scene, on_stage
+
+SETTLED_S = 6  # Two intervals.
+PLAIN = {"remote_storage_enable": "false", "local_retention_bytes": -2, "retention_ms": -1}
+BOTH_KINDS = pytest.mark.parametrize("configs", [PLAIN, {}], ids=["copied", "tiered"])
+
+
+async def backup_of(scene: Scene, *deleted: str) -> Backup:
+    return await read_backup(scene.store, scene.cluster.nodes[1].settings, deleted=deleted)
+
+
+def records_of(backup: Backup) -> list[tuple[int, bytes | None]]:
+    return [(record.offset, record.value) for batch in backup.logs[TOPIC, 0].batches for record in seen_in(batch.content)[0]]
+
+
+async def saved(scene: Scene) -> tuple[Any, list[tuple[int, bytes]]]:
+    """Stop the node, and return a copy of its disk with the records that it has."""
+    await asyncio.sleep(SETTLED_S)
+    await scene.cluster.stop(1)
+    disk = scene.cluster.disks[1]
+    return copy.deepcopy(disk, {id(each): each for each in (disk.wall_ms, disk.on_operation)}), list(scene.written)
+
+
+async def run_from(scene: Scene, state: tuple[Any, list[tuple[int, bytes]]], *, count: int) -> None:
+    """Start a saved cluster, and write more records."""
+    scene.cluster.disks[1], scene.written = state
+    scene.cluster.newest = MetadataImage()
+    await scene.start(1)
+    await scene.write(count)
+
+
+def setting(token: str) -> dict[str, Any]:
+    """Return the request that gives a cluster a token, as a restore does."""
+    configs = [{"name": token, "value": "0", "config_operation": 0}]
+    return {"resources": [{"resource_type": BROKER_CONFIGS, "resource_name": "", "configs": configs}], "validate_only": False}
+
+
+async def take(scene: Scene) -> None:
+    await scene.configure(BROKER_CONFIGS, "", archive_claim="take")
+    await asyncio.sleep(2 * SETTLED_S)
+
+
+@BOTH_KINDS
+@pytest.mark.parametrize("count", [2, 8])
+@on_stage()
+async def test_a_restore_has_only_the_records_of_the_copy_that_took_the_archive_last(scene: Scene, configs: dict[str, object], count: int) -> None:
+    await scene.create(**configs)
+    await scene.write(4)
+    old = await saved(scene)
+    await scene.start(1)
+    await scene.write(5)
+    epochs, other = scene.log().epochs.entries(), await saved(scene)
+    await run_from(scene, old, count=count)
+    assert scene.log().epochs.entries() == epochs
+    for state in (other, None):
+        await take(scene)
+        backup = await backup_of(scene)
+        assert (records_of(backup), backup.losses) == (scene.written, []) and await scene.read() == scene.written
+        if state is not None:
+            await scene.cluster.stop(1)
+            await run_from(scene, state, count=1)
+    await take_over(scene.store.client(), cluster_id="restored", now_ms=0, random=random.Random(0))
+    assert records_of(await backup_of(scene)) == scene.written
+    key = max(key for key in scene.store.objects if key.startswith(TAKES))
+    scene.store.objects[key] += b"?"
+    assert key in (await backup_of(scene)).losses[0]
+
+
+@pytest.mark.parametrize("is_tiered", [False, True])
+@on_stage()
+async def test_the_copy_and_the_partitions_of_the_other_cluster_are_not_restored_in_silence(scene: Scene, is_tiered: bool) -> None:
+    await scene.create(**PLAIN | {"remote_storage_enable": is_tiered, "remote_log_delete_on_disable": "true"})
+    await scene.write(4)
+    old = await saved(scene)
+    await scene.start(1)
+    await scene.configure(remote_log_copy_disable="true")
+    await scene.ask_leader(ApiKey.CREATE_PARTITIONS, {"topics": [{"name": TOPIC, "count": 2, "assignments": None}], "timeout": 5000}, version=3)
+    await scene.write(5)
+    await scene.write(1, partition=1)
+    await saved(scene)
+    await run_from(scene, old, count=1)
+    scene.store.set_fault(StoreFault.DOWN, only=lambda _, key: key.startswith(COPIES) and key.endswith(HEAD))
+    await take(scene)
+    backup = await backup_of(scene)
+    assert (TOPIC, 1) not in backup.logs
+    if is_tiered:
+        assert (records_of(backup), backup.losses) == (scene.written, [])
+    else:
+        assert "its copy is from before archive.claim=take" in backup.losses[0]
+
+
+@on_stage()
+async def test_a_restored_cluster_does_not_rely_on_the_copy_of_the_former_one(scene: Scene) -> None:
+    await scene.create(**PLAIN)
+    await scene.write(4)
+    await asyncio.sleep(SETTLED_S)
+    key = max(key for key in scene.store.objects if key.startswith(COPIES + TOPIC) and key.endswith(".log"))
+    scene.store.objects[key] = scene.store.objects[key][::-1]
+    assert (await backup_of(scene)).losses
+    link = await take_over(scene.store.client(), cluster_id=scene.tiering().archive.claim.cluster_id, now_ms=0, random=random.Random(0))
+    await scene.cluster.nodes[1].broker.channel.request(ApiKey.INCREMENTAL_ALTER_CONFIGS, setting(link.token.config_name), timeout_ms=5000)
+    await scene.until(lambda: key not in scene.store.objects)
+    backup = await backup_of(scene)
+    assert (records_of(backup), backup.losses) == (scene.written, [])
+
+
+@BOTH_KINDS
+@on_stage()
+async def test_a_deleted_topic_comes_back_without_its_deleted_records(scene: Scene, configs: dict[str, object]) -> None:
+    await scene.create(**configs)
+    await scene.write(3)
+    await asyncio.sleep(SETTLED_S)
+    scene.store.set_fault(StoreFault.DOWN, only=lambda _, key: key.startswith(COPIES))
+    await scene.delete_records(2)
+    await asyncio.sleep(1)
+    reports = {key for key in scene.store.objects if key.startswith(PROGRESS)}
+    await scene.ask_anyone(ApiKey.DELETE_TOPICS, {"topics": [{"name": TOPIC}], "timeout": 5000})
+    await asyncio.sleep(SETTLED_S)
+    assert not reports & scene.store.objects.keys()
+    assert records_of(await backup_of(scene, TOPIC)) == scene.written[2:]
