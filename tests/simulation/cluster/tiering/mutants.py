@@ -5,8 +5,12 @@ from __future__ import annotations
 from typing import Any
 from unittest import mock
 
+from msgspec.structs import replace
+
 from raftlog.broker.tiering import removals
 from raftlog.broker.tiering.archive import Archive
+from raftlog.broker.tiering.copy import Copy
+from raftlog.broker.tiering.progress import ProgressWriter
 from raftlog.broker.tiering.remote_files import RemoteFiles
 from raftlog.broker.tiering.remote_logs import ArchivedLogs
 from raftlog.broker.tiering.removals import Removals
@@ -83,3 +87,19 @@ def unfinished_uploads_stay() -> Any:
         return [segment for segment in right(self, tier, remote) if remote.state_of(segment.id) is not SegmentState.COPY_STARTED]
 
     return around(Removals, "needless", wrong)
+
+
+@mutant("a new leader continues a copy without the last piece of its predecessor", needs_tiering=True)
+def copy_continued_with_a_gap() -> Any:
+    def wrong(right: Any, self: Copy, head: Any, listing: Any, *, is_foreign: bool) -> None:
+        right(self, replace(head, pieces=head.pieces[:-1]), listing, is_foreign=is_foreign)
+
+    return around(Copy, "_adopt", wrong)
+
+
+@mutant("brokers do not tell a restore which records were deleted", needs_tiering=True)
+def deletions_not_reported() -> Any:
+    def wrong(right: Any, self: ProgressWriter, partition: Any) -> Any:
+        return (entry := right(self, partition)) and replace(entry, start_offset=0)
+
+    return around(ProgressWriter, "_entry", wrong)

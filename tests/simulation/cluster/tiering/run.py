@@ -27,8 +27,13 @@ from tests.simulation.cluster.tiering.watch import METADATA, TierWatch
 CAPPED: Final = "capped"
 CAPPED_BYTES: Final = 1500
 TRIMMED: Final = "trimmed"
-RETENTION_BYTES: Final = {ORDERS: -1, CAPPED: CAPPED_BYTES, TRIMMED: -1}
+COPIED: Final = "copied"  # It is not tiered, and its first records are deleted like those of TRIMMED.
+SWITCHED: Final = "switched"  # It is tiered at times, and keeps all its records on the disks.
+RETENTION_BYTES: Final = {ORDERS: -1, CAPPED: CAPPED_BYTES, TRIMMED: -1, COPIED: -1, SWITCHED: -1}
 PLACES: Final = (*(TopicPartition(ORDERS, number) for number in range(PARTITIONS)), TopicPartition(CAPPED, 0), TopicPartition(TRIMMED, 0))
+BACKED_UP: Final = (TopicPartition(COPIED, 0), TopicPartition(SWITCHED, 0))
+MODES: Final = (("true", "false"), ("true", "true"), ("false", "false"))
+PLAIN: Final = {"segment.bytes": "1024", "remote.log.delete.on.disable": "true"}
 OUTAGE: Final = "failed, and is tried again"
 NO_OUTAGE: Final = ("names no segment", "the log on this broker is damaged")
 
@@ -85,17 +90,44 @@ class Rereader(CommittedConsumer):
 
 
 class Trimmer(Client):
-    """Deletes the first records of TRIMMED, up to any offset."""
+    """Deletes the first records of a topic, up to any offset."""
 
-    async def run(self, tiers: TierWatch, *, until_s: float) -> None:
-        place = TopicPartition(TRIMMED, 0)
+    async def run(self, tiers: TierWatch, topic: str, *, until_s: float) -> None:
+        place = TopicPartition(topic, 0)
         while asyncio.get_running_loop().time() < until_s:
             await asyncio.sleep(self.chance.uniform(0, 6))
-            offset = tiers.deleted[place] = self.chance.randint(tiers.deleted[place], max(tiers.deleted[place], tiers.end_of(place)))
-            topics = [{"name": TRIMMED, "partitions": [{"partition_index": 0, "offset": offset}]}]
+            tiers.deleted[place] = self.chance.randint(tiers.deleted[place], max(tiers.deleted[place], tiers.end_of(place)))
+            await self._delete(place, tiers.deleted[place])
+
+    async def _delete(self, place: TopicPartition, offset: int) -> bool:
+        """Return True if the request is acknowledged."""
+        topics = [{"name": place.topic, "partitions": [{"partition_index": 0, "offset": offset}]}]
+        self.forget_leader(*place)
+        with contextlib.suppress(Gone, PeerUnreachable):
+            answer = await self.ask(await self.leader_port(*place), ApiKey.DELETE_RECORDS, {"topics": topics, "timeout": 1000})
+            return not answer.topics[0].partitions[0].error_code
+        return False
+
+    async def finish(self, tiers: TierWatch, topic: str) -> None:
+        """Delete one more record. Then all replicas have the same start, even if the last request has failed."""
+        place = TopicPartition(topic, 0)
+        tiers.deleted[place] += 1
+        while not await self._delete(place, tiers.deleted[place]):
+            await self.pause()
+
+
+class Switcher(Client):
+    """Switches the tiering of SWITCHED on and off, so that its copy and its remote segments take over from each other."""
+
+    async def run(self, *, until_s: float) -> None:
+        while asyncio.get_running_loop().time() < until_s:
+            await asyncio.sleep(self.chance.uniform(0, 6))
+            values = zip(("remote.storage.enable", "remote.log.copy.disable"), self.chance.choice(MODES), strict=True)
+            configs = [{"name": name, "value": value, "config_operation": 0} for name, value in values]
             with contextlib.suppress(Gone, PeerUnreachable):
-                await self.ask(await self.leader_port(*place), ApiKey.DELETE_RECORDS, {"topics": topics, "timeout": 1000})
-            self.forget_leader(*place)
+                await self.ask_anyone(
+                    ApiKey.INCREMENTAL_ALTER_CONFIGS, {"resources": [{"resource_type": 2, "resource_name": SWITCHED, "configs": configs}]}
+                )
 
 
 class TieredRun(Run):
@@ -106,11 +138,14 @@ class TieredRun(Run):
         for node_id in cluster.node_ids:
             cluster.start(node_id)
         await cluster.wait_until_ready()
-        admin, tiers = Admin(*self._client("admin")), TierWatch(cluster, RETENTION_BYTES)
+        admin, tiers = Admin(*self._client("admin")), TierWatch(cluster, RETENTION_BYTES, untiered=BACKED_UP)
         for topic, size_bytes in RETENTION_BYTES.items():
-            configs = configs_of(self._plan) | {"min.insync.replicas": "2", "retention.bytes": str(size_bytes)}
+            configs = (PLAIN if topic in (COPIED, SWITCHED) else configs_of(self._plan)) | {
+                "min.insync.replicas": "2",
+                "retention.bytes": str(size_bytes),
+            }
             await admin.create_topic(topic, partitions=PARTITIONS if topic == ORDERS else 1, replicas=3, configs=configs)
-        mover = Reassigner(cluster, watch.moves, self._client("mover"), partitions=[*PLACES, METADATA])
+        mover = Reassigner(cluster, watch.moves, self._client("mover"), partitions=[*PLACES, *BACKED_UP, METADATA])
         mover.replicas_min = 3  # Otherwise the brokers add replicas to their own topic.
         watching = loop.create_task(watch.run())
         with tiers.watching():
@@ -120,10 +155,13 @@ class TieredRun(Run):
             async with asyncio.timeout(RECOVERY_S_MAX):
                 await mover.finish()
                 await cluster.wait_until_whole()
-                await asyncio.gather(*(self._write_once(*place) for place in PLACES))
+                await asyncio.gather(*(self._write_once(*place) for place in (*PLACES, *BACKED_UP)))
                 await watch.wait_for_metadata()
                 await Inspector(*self._client("inspector"), groups={}).wait_until_stable(ORDERS)
                 await tiers.check_end()
+                await Trimmer(*self._client("trimmer")).finish(tiers, TRIMMED)  # No later segment tells a restore of this.
+                await tiers.check_backup()
+                await Trimmer(*self._client("trimmer")).finish(tiers, COPIED)
                 finals = [Rereader(*self._client("final"), place=place, tiers=tiers) for place in PLACES]
                 await asyncio.gather(*(final.read_to_end() if final.topic == ORDERS else final.read_rest() for final in finals))
         watching.cancel()
@@ -133,9 +171,11 @@ class TieredRun(Run):
 
     def _tiered_workload(self, tiers: TierWatch, until_s: float) -> list[Coroutine[Any, Any, None]]:
         clients: list[Any] = [Writer(*self._client("writer"), transactional_id=f"writer {is_old}", is_old=is_old) for is_old in (True, False)]
-        for topic, partition in PLACES[PARTITIONS - 1 :]:
+        for topic, partition in (*PLACES[PARTITIONS - 1 :], *BACKED_UP):
             clients.append(Producer(*self._client("producer"), topic=topic, partition=partition, acks=-1, idempotent=True))
         clients += (Rereader(*self._client("reader"), place=place, tiers=tiers) for place in PLACES)
         if self._plan.disks:
             clients.append(DirectoryMover(self._cluster, random.Random(f"{self._plan.seed} directories")))
-        return [Trimmer(*self._client("trimmer")).run(tiers, until_s=until_s), *(client.run(until_s=until_s) for client in clients)]
+        clients.append(Switcher(*self._client("switcher")))
+        trimming = (Trimmer(*self._client("trimmer")).run(tiers, topic, until_s=until_s) for topic in (TRIMMED, COPIED))
+        return [tiers.check_early_backups(until_s=until_s), *trimming, *(client.run(until_s=until_s) for client in clients)]

@@ -5,10 +5,11 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Any, Final
 
 from raftlog.chaos.checking.histories import Operation
+from raftlog.errors import ObjectDamaged, ObjectMissing, StoreError
 from raftlog.ids import TopicPartition
 from raftlog.storage.log import Log
 from raftlog.storage.segments import LogSegments
@@ -16,18 +17,25 @@ from tests.simulation.cluster.fragile import FragileCluster
 from tests.simulation.cluster.operating.segments import records_in
 from tests.simulation.cluster.planting import around
 from tests.simulation.cluster.records import last_sequences
+from tests.simulation.cluster.tiering.backup import Backup, differences, read_backup
 from tests.simulation.cluster.tiering.stored import DELETING, FINISHED, SUFFIXES, Batch, batches_in, id_in_key, segments_in, states_in
 
 METADATA: Final = TopicPartition("__remote_log_metadata", 0)
 LOOK_EVERY_S: Final = 0.05
+BACKUP_EVERY_S: Final = 3.0
 SETTLED_S_MAX: Final = 30.0
 RECORD_BYTES_MAX: Final = 80  # With the header of its batch.
 
 
 class TierWatch:
-    """`retention_bytes` names the tiered topics, with -1 for those that keep everything. `deleted` has the offsets of DeleteRecords."""
+    """`retention_bytes` names the topics, with -1 for those that keep everything. `deleted` has the offsets of DeleteRecords.
 
-    def __init__(self, cluster: FragileCluster, retention_bytes: Mapping[str, int]) -> None:
+    The `untiered` partitions need no remote segments.
+    """
+
+    def __init__(self, cluster: FragileCluster, retention_bytes: Mapping[str, int], *, untiered: Collection[TopicPartition] = ()) -> None:
+        self._untiered = untiered
+        self._settings = next(iter(cluster.nodes.values())).settings
         self._cluster = cluster
         self._retention_bytes = retention_bytes
         self.committed: defaultdict[TopicPartition, list[Batch]] = defaultdict(list)
@@ -139,6 +147,22 @@ class TierWatch:
         if self._starts[name] <= offset < self.end_of(name):
             self.report("record unreadable", f"offset {offset} of {name} is out of range, but the log begins at {self._starts[name]}")
 
+    async def _read_backup(self) -> Backup:
+        return await read_backup(self._cluster.store, self._settings)
+
+    async def check_early_backups(self, *, until_s: float) -> None:
+        """A restore at any moment gives committed batches without a gap. It begins no later than the log, unless it reports a loss."""
+        while self._cluster.loop.time() + BACKUP_EVERY_S < until_s:
+            await asyncio.sleep(BACKUP_EVERY_S)
+            with contextlib.suppress(ObjectMissing, ObjectDamaged):  # The store has no whole state yet.
+                backup = await self._read_backup()
+                self.look()
+                for name, found in backup.logs.items():
+                    expected = [batch for batch in self.committed.get(name, ()) if found.start < batch.end <= found.end]
+                    is_late = found.start > self._starts[name] and not any(loss.startswith(f"{name}:") for loss in backup.losses)
+                    if name.topic in self._retention_bytes and (found.batches != expected or is_late):
+                        self.report("wrong early backup", f"a restore gives {name} from {found.start} to {found.end} in {len(found.batches)} batches")
+
     # --- the end ------------------------------------------------------------------------------------------------------
 
     async def check_end(self) -> None:
@@ -157,6 +181,26 @@ class TierWatch:
                 if state is None or (state.batches and state.batches[-1].last_offset < last_offset):
                     self.report("producer forgotten", f"{name} on node {node_id} lacks offset {last_offset} of producer {producer_id}")
 
+    async def check_backup(self) -> None:
+        """Once the archive has caught up, a restore gives the committed batches of each partition from its leader's start on."""
+        cluster = self._cluster
+        deadline_s = cluster.loop.time() + SETTLED_S_MAX
+        while True:
+            self.look()
+            led = (each for each in self._replicas() if each[1] != METADATA and cluster.newest.partition(each[1]).leader == each[0])
+            starts = {name: log.earliest_offset for _, name, log, _ in led}
+            try:
+                backup = await self._read_backup()
+                problem = next(differences(backup, self.committed, starts), None)
+            except StoreError as error:
+                problem = str(error)
+            if problem is None and len(starts) == len(self.committed) - 1:
+                return
+            if cluster.loop.time() >= deadline_s:
+                self.report("wrong backup", problem or "a partition has no leader")
+                return
+            await asyncio.sleep(BACKUP_EVERY_S)
+
     def check_acknowledged(self, operations: Iterable[Operation]) -> None:
         """Each acknowledged record is in the copy, with which all fetches were compared."""
         stored = {(str(name), *record) for name, batches in self.committed.items() for batch in batches for record in records_in(batch.content)}
@@ -166,7 +210,7 @@ class TierWatch:
 
     def _unsettled(self) -> Iterator[tuple[str, str]]:
         self.look()
-        for name in [name for name in self.committed if name != METADATA]:
+        for name in [name for name in self.committed if name != METADATA and name not in self._untiered]:
             archived, start = self._archived(name), self._starts[name]
             if missing := [batch.start for batch in self.committed[name] if batch.end > start and batch not in archived]:
                 yield "not archived", f"offset {missing[0]} of {name}, which begins at {start}"
