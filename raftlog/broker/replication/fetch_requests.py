@@ -136,13 +136,22 @@ class SessionFetch(Fetch):
         """Return the partitions with something new. Those that may have more are read again by the next fetch."""
         session = self._watch.session
         items = []
+        is_full = False
         for index, (place, target, partition, result) in enumerate(zip(self._places, self.targets, self.partitions, self.results, strict=True)):
             has_data = len(result.records) > 0 or result.diverging is not None or result.preferred_read_replica != NO_NODE
             is_error = result.error_code is not ErrorCode.none
             if place.must_send(is_error=is_error, has_data=has_data, high_watermark=result.high_watermark, log_start_offset=result.log_start_offset):
                 items.append((target, result))
-            if is_error or has_data or not self._has_all(partition, target):
-                session.mark_stale(place, has_news=has_data or (not is_error and index not in self.held_back and self._is_behind(partition, target)))
+            if has_data:
+                session.mark_stale(place)
+            elif is_error or not self._has_all(partition, target):
+                is_skipped = not is_error and index not in self.held_back and self._is_behind(partition, target)
+                session.mark_stale(place, has_news=is_skipped)
+                is_full = is_full or is_skipped
+        if is_full:  # The partitions that got records go behind the skipped ones, so that all take turns.
+            for place, result in zip(self._places, self.results, strict=True):
+                if len(result.records):
+                    session.mark_stale(place)
         return SessionResponse(session.id, items)
 
     def _is_behind(self, partition: Partition | None, target: FetchTarget) -> bool:

@@ -216,3 +216,22 @@ def test_a_follower_without_news_counts_as_caught_up_at_its_last_fetch(tmp_path:
         assert one.manager.high_watermark(TopicPartition("t", 0)) == 2
 
     in_session(tmp_path, (1, 2), test)
+
+
+@pytest.mark.parametrize("replica_id", [-1, 2], ids=["consumer", "follower"])
+def test_partitions_take_turns_if_a_response_has_room_for_one(tmp_path: pathlib.Path, replica_id: int) -> None:
+    async def test(controller: Controller, one: Broker, client: Fetcher) -> None:
+        controller.register(2, 2, epoch=1)
+        limits = FetchLimits(wait_ms_max=0, size_bytes_min=1, size_bytes_max=len(batch("a")), replica_id=replica_id, replica_epoch=1)
+        offsets, order = [0, 0, 0], []
+        await client.fetch(limits, *enumerate(offsets))
+        for index in (0, 1, 2) * 5:
+            append(one, index, "a")
+        for _ in range(9):
+            answer = await client.fetch(limits, *((index, offsets[index]) for index in order[-1:]))
+            (served,) = (index for index, fetched in answer.items() if len(fetched.records))
+            offsets[served] += 1
+            order.append(served)
+        assert order == [0, 1, 2] * 3
+
+    in_session(tmp_path, (1,) if replica_id < 0 else (1, 2), test)
