@@ -8,6 +8,7 @@ from collections.abc import Generator
 from typing import Final, Protocol, TypeAlias, TypeVar
 
 from raftlog.environment import Buffer, File
+from raftlog.errors import StorageError
 from raftlog.storage.scanning import read_warm
 
 # Only a search without a good index takes many steps. It must not hold the event loop.
@@ -25,18 +26,21 @@ class HasFile(Protocol):
 
     @property
     def file(self) -> File: ...
+    @property
+    def size_bytes(self) -> int: ...
+    def path(self) -> str: ...
 
 
 def run_cached(segment: HasFile, steps: Steps[Result]) -> Result | None:
     """Return the result of a read from the page cache, or None if the disk or much time is needed."""
     file = segment.file
     try:
-        wanted = next(steps)
+        position, size_bytes = next(steps)
         for _ in CACHED_STEPS:
-            data = file.read_at_cached(*wanted)
-            if data is None:
+            data = file.read_at_cached(position, size_bytes)
+            if data is None or len(data) < size_bytes:  # `run_cold` finds out why bytes are missing.
                 break
-            wanted = steps.send(data)
+            position, size_bytes = steps.send(data)
     except StopIteration as stop:
         result: Result = stop.value
         return result
@@ -56,12 +60,14 @@ def run_blocking(segment: HasFile, steps: Steps[Result]) -> Result:
 
 
 async def run_cold(segment: HasFile, steps: Steps[Result]) -> Result:
-    """Return the result of a read, off the event loop if the disk is needed."""
+    """Return the result of a read, off the event loop if the disk is needed. Raises StorageError, also if the file has lost its end."""
     counts = itertools.count(1)
     try:
         wanted = next(steps)
         while True:
             data = await read_warm(segment.file, *wanted)
+            if len(data) < wanted[1] and (file_bytes := segment.file.size()) < segment.size_bytes:  # A truncation by this node changes both.
+                raise StorageError(f"{segment.path()} was cut from {segment.size_bytes} to {file_bytes} bytes, but not by this node")
             if next(counts) > COLD_STEPS_AT_ONCE:
                 await asyncio.sleep(0)
             wanted = steps.send(data)
