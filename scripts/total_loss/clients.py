@@ -31,6 +31,7 @@ TOPICS: Final[dict[str, dict[str, Any]]] = {
 OF_TRANSACTIONS: Final = [(topic, number) for topic in ("orders", "invoices") for number in range(PARTITION_COUNT)]
 READERS: Final = "readers"
 COPIER: Final = "copier"  # A group and a transactional id.
+TRANSACTIONAL_IDS: Final = (COPIER, "shop-1", "shop-2")
 TIMEOUT_S: Final = 120.0
 
 
@@ -131,7 +132,7 @@ def main() -> None:
     threading.excepthook = fail
     clients = Clients(*sys.argv[1:])
     threads = [threading.Thread(target=work) for work in (clients.produce, clients.consume, clients.administer)]
-    threads += [threading.Thread(target=clients.transact, args=(name,)) for name in (COPIER, "shop-1", "shop-2")]
+    threads += [threading.Thread(target=clients.transact, args=(name,)) for name in TRANSACTIONAL_IDS]
     for thread in threads:
         thread.start()
     sys.stdin.read()

@@ -26,7 +26,7 @@ from raftlog.local.processes import kill_processes, raftlog_command, start_proce
 from raftlog.storage.archived_cluster import read_state
 from raftlog.storage.archived_copies import read_progress
 from raftlog.storage.stores.opening import open_url
-from total_loss.clients import PARTITION_COUNT, TIMEOUT_S, TOPICS, ask_registry, now_ms
+from total_loss.clients import PARTITION_COUNT, TIMEOUT_S, TOPICS, TRANSACTIONAL_IDS, ask_registry, now_ms
 from total_loss.compare import Comparison, Event, read_all
 
 HELD: Final = "held"  # A transaction on this topic stays open, and its producer outlives the cluster.
@@ -97,8 +97,15 @@ class Run:
         if not self.options.unhurried:
             return float(now_ms() - self.options.interval * 1000)
         safe_ms, acl_count = now_ms(), sum(event["kind"] == "acl" for event in self._history())
-        wait_until(lambda: time.sleep(0.2) or asyncio.run(self._is_archived(safe_ms, acl_count)), what="the archive", timeout_s=TIMEOUT_S)
+        if not self.options.quiet:
+            wait_until(lambda: all_work() and self._has_markers(safe_ms), what="the next transactions", timeout_s=TIMEOUT_S)
+        marked_ms = now_ms()
+        wait_until(lambda: time.sleep(0.2) or asyncio.run(self._is_archived(marked_ms, acl_count)), what="the archive", timeout_s=TIMEOUT_S)
         return safe_ms
+
+    def _has_markers(self, time_ms: int) -> bool:
+        """Return True if each producer has ended a transaction since a time. The markers of a commit follow its answer, but precede the next one."""
+        return {event["value"].split()[0] for event in self._history() if event["kind"] == "end" and event["ms"] >= time_ms} == set(TRANSACTIONAL_IDS)
 
     async def _is_archived(self, time_ms: int, acl_count: int) -> bool:
         """Return True if the archive says that it has all that was written before a time."""
