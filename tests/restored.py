@@ -10,6 +10,7 @@ from unittest import mock
 from raftlog.ids import parse_uuid
 from raftlog.local.node_files import read_properties
 from raftlog.testing import Cluster
+from tests.waiting import PATIENT
 
 
 @contextlib.contextmanager
@@ -21,6 +22,6 @@ def in_kit(directory: Path) -> Iterator[Cluster]:
         (home / "data").rename(directory / "kit" / home.name)
     own = {name: value for name, value in settings.items() if name.startswith(("archive.", "log.retention."))}
     with mock.patch("raftlog.testing.cluster.uuid", uuid4=lambda: parse_uuid(cluster_id)):
-        cluster = Cluster(len(homes), own, directory=str(directory / "kit"))
+        cluster = Cluster(len(homes), PATIENT | own, directory=str(directory / "kit"))
     with cluster:
         yield cluster

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 from contextlib import closing
 from pathlib import Path
 
@@ -53,14 +52,12 @@ def test_a_consumer_group_and_a_share_group_continue_at_the_restored_end(tmp_pat
                 return [(one["group"], one["former_offset"], one["offset"]) for one in restore(archive, "--dry-run")["moved_groups"]] == expected
 
             eventually(is_archived, "the archive", ignoring=AssertionError)
-            cluster.kill(1)
-            shutil.copytree(archive, tmp_path / "left")
-            cluster.restart(1)  # Without a broker, the members would take long to close.
+            archive.rename(tmp_path / "left")  # For the archive, this is the loss. Without a broker, the members would take long to close.
         del stuck
     restore(tmp_path / "left", "--dir", tmp_path / "new", "--nodes", 1)
     with in_kit(tmp_path / "new") as cluster, Admin(cluster.bootstrap_servers, timeout_s=WAIT_S) as admin:
         send(cluster.bootstrap_servers, "jobs", [b"new"])
-        assert {group.type.lower() for group in admin.list_groups()} == {"consumer", "share"}
+        eventually(lambda: {group.type.lower() for group in admin.list_groups()} == {"consumer", "share"}, "the coordinators")
         reader, worker = members(cluster.bootstrap_servers)
         with closing(reader), closing(worker):
             work(reader, worker, [b"new"])

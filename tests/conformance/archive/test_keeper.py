@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import glob
 import shutil
+import threading
 import time
 from collections.abc import Awaitable, Callable
 from pathlib import Path
@@ -81,7 +83,8 @@ def set_for_all(cluster: Cluster, name: str, value: str) -> None:
 
 
 def files(place: Path, pattern: str = "**/*") -> set[Path]:
-    return {path for path in place.glob(pattern) if path.is_file()}
+    """`Path.glob` of Python 3.11 fails if the store removes an empty folder meanwhile."""
+    return {place / name for name in glob.glob(pattern, root_dir=place, recursive=True, include_hidden=True) if (place / name).is_file()}
 
 
 def test_the_state_follows_the_cluster_and_few_are_kept(place: Path) -> None:
@@ -153,13 +156,14 @@ def test_directories_whose_copy_has_used_the_archive_are_refused(place: Path, tm
 
 def test_an_empty_mount_point_is_an_outage_until_the_operator_begins_a_new_archive(place: Path) -> None:
     def unmount() -> None:
-        cluster.stop(1)  # So no write is under way.
+        cluster.stop(1)
+        eventually(lambda: "archive" not in {thread.name for thread in set(threading.enumerate()) - earlier}, "the last writes")
         place.rename(drive)
         place.mkdir()
         cluster.restart(1)
         refusal(cluster, "is missing or empty")
 
-    drive = place.with_name("drive")
+    drive, earlier = place.with_name("drive"), set(threading.enumerate())
     with cluster_for(place) as cluster:
         cluster.create_topic("orders", config={**TIERED, "local.retention.bytes": 30_000})
         set_for_all(cluster, "archive.claim", "new")  # It has no effect now, and none later.

@@ -42,7 +42,7 @@ from tests.restored import in_kit
 from tests.waiting import PATIENT, WAIT_S, catch_up, eventually
 
 COUNT = 300
-QUICK = {"archive.interval.ms": 500, "log.retention.check.interval.ms": 200}
+QUICK = {**PATIENT, "archive.interval.ms": 500, "log.retention.check.interval.ms": 200}
 TIERED = {"remote.storage.enable": "true", "segment.bytes": 20_000, "local.retention.bytes": 1, "min.insync.replicas": 2}
 VALUES = [b"%04d" % number * 50 for number in range(COUNT)]
 SETS = [f"--set={name}={value}" for name, value in PATIENT.items()]
@@ -71,9 +71,8 @@ def wait_for_archive(archive: Path, ends: dict[str, tuple[int, int]], *, is_comp
     def is_there() -> bool:
         findings = restore_cluster(RestoreOptions(archive=str(archive), directory=archive.with_name("unused"), dry_run=True)).findings
         found = {f"{each.topic}-{each.partition}": (each.start, each.end) for each in findings.partitions}
-        return (
-            found == ends and counts.items() <= findings.counts.items() and not findings.losses and (findings.complete_ms or 0) > now_ms * is_complete
-        )
+        is_whole = not findings.losses and not any("is newer than the archived metadata" in notice for notice in findings.notices)
+        return found == ends and counts.items() <= findings.counts.items() and is_whole and (findings.complete_ms or 0) > now_ms * is_complete
 
     eventually(is_there, "the archive", ignoring=ClientError)
 
@@ -126,7 +125,7 @@ def original(tmp_path_factory: pytest.TempPathFactory) -> Path:
         admin.delete_topic("gone")
         wait_for_archive(archive, ENDS)
         eventually(lambda: len({path.stem for path in archive.glob("orders-*/0/*") if int(path.name[:20]) <= 10}) == 1, "the deletion of segments")
-    return archive
+    return archive.rename(archive.with_name("lost"))  # The store's threads outlive the cluster, and must change nothing any more.
 
 
 @pytest.fixture

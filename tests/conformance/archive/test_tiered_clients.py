@@ -21,6 +21,7 @@ TIERED = {"remote.storage.enable": "true", "segment.bytes": 100_000, "local.rete
 def cluster(tmp_path: Path):
     (tmp_path / "archive").mkdir()
     settings = {"archive.url": str(tmp_path / "archive"), "archive.interval.ms": 1000, "log.retention.check.interval.ms": 200}
+    settings["auto.leader.rebalance.enable"] = False  # Otherwise a slow test would see the former leader return.
     with Cluster(settings=settings, directory=str(tmp_path / "nodes")) as running:
         running.create_topic("orders", config=TIERED)
         yield running
@@ -87,5 +88,6 @@ def test_retention_deletes_from_the_archive(cluster: Cluster, tmp_path: Path) ->
     with Admin(cluster.bootstrap_servers) as admin:
         admin.alter_configs("topic", "orders", configs={"retention.bytes": "1000000"})
     cluster.wait_until(lambda: all(log_of(cluster, node_id).earliest_offset > COUNT / 2 for node_id in cluster.running))
-    cluster.wait_until(lambda: len(list((tmp_path / "archive").glob("orders-*/0/*.log"))) < 15)
-    assert log_of(cluster, cluster.leader_of("orders")).earliest_offset <= COUNT - 950
+    log = log_of(cluster, cluster.leader_of("orders"))
+    cluster.wait_until(lambda: min(int(path.name[:20]) for path in tmp_path.glob("archive/orders-*/0/*.log")) == log.earliest_offset)
+    assert log.earliest_offset <= COUNT - 950

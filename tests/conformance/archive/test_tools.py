@@ -23,6 +23,7 @@ from raftlog.protocol.batches import Compression, Record
 from raftlog.server.metrics.families import families
 from raftlog.slices import at_once
 from raftlog.testing import Cluster
+from tests.conformance.archive.test_keeper import files
 from tests.waiting import eventually
 
 COUNT = 12
@@ -91,7 +92,7 @@ def test_the_tools_know_the_archive_and_its_topic(cluster: Cluster, tmp_path: Pa
     cluster.create_topic("orders", config=TIERED)
     assert cluster.records("orders") == []
     cluster.stop(1)
-    (segment,) = tmp_path.glob(f"nodes/**/{REMOTE_METADATA_TOPIC}-0/*.log")
+    (segment,) = tmp_path.glob(f"nodes/node-1/{REMOTE_METADATA_TOPIC}-0/*.log")
     values = [entry["value"] for entry in dump(str(segment), Choice()) if entry["type"] == "record"]
     assert [(value["record"], value["state"]) for value in values[:2]] == [("SegmentAdded", "COPY_STARTED"), ("SegmentUpdated", "COPY_FINISHED")]
     assert values[0]["segment_id"]["partition"]["name"] == "orders"
@@ -106,7 +107,7 @@ def test_tiering_is_switched_off_as_the_manual_says(cluster: Cluster, tmp_path: 
     alter("remote.log.copy.disable=true", "local.retention.ms=-2", "local.retention.bytes=-2")
     assert [record.value for record in cluster.records("orders")] == VALUES
     alter("remote.storage.enable=false", "remote.log.delete.on.disable=true")
-    cluster.wait_until(lambda: not list(tmp_path.glob("archive/orders-*/0/*.log")))
+    cluster.wait_until(lambda: not files(tmp_path / "archive", "orders-*/0/*.log"))
     assert len(cluster.records("orders")) <= 3
 
 
