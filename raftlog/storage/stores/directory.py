@@ -1,10 +1,15 @@
-"""An object store in a directory, such as a network drive. Each object is a file that only its owner can read."""
+"""An object store in a directory, such as a network drive. Each object is a file that only its owner can read.
+
+File systems allow names of 255 bytes, and the folder of a topic may need 272. Such a name becomes two nested folders: its first 200
+characters with a `+`, and the rest. No topic has a `+` in its name. Callers see only the keys.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
 import os
+import re
 from collections.abc import AsyncIterable, AsyncIterator, Callable, Sequence
 from functools import partial
 from pathlib import Path
@@ -25,6 +30,8 @@ _OTHER_FOLDERS: Final = frozenset(
     {DRAFTS, "lost+found", "System Volume Information", "$RECYCLE.BIN", "#recycle", "@eaDir", ".snapshot", ".zfs", ".Trashes", ".fseventsd"}
 )
 _OTHER_FILES: Final = ("._", ".DS_Store", ".nfs", ".smb", "Thumbs.db", "desktop.ini")
+_LONG_NAME: Final = re.compile(r"(?<![^/])[^/]{200}(?=[^/]{56})")
+_SPLIT_NAME: Final = re.compile(r"(?<![^/])([^/]{200})\+/")
 
 _Result = TypeVar("_Result")
 
@@ -55,7 +62,7 @@ class DirectoryStore:
                 raise StoreError(f"the directory {self._name} does not exist; if it is on a drive, mount that") from None
 
     async def _write(self, key: str, parts: AsyncIterable[Buffer], *, replaces: bool) -> bool:
-        draft = Draft(self._root, checked_key(key))
+        draft = Draft(self._root, _path_of(checked_key(key)))
         try:
             if (now_s := asyncio.get_running_loop().time()) >= self._tidy_s:
                 self._tidy_s = now_s + TIDY_INTERVAL_S
@@ -81,10 +88,10 @@ class DirectoryStore:
 
         def open_and_read() -> _Result:
             try:
-                with patiently(lambda: open(self._root / checked_key(key), "rb", opener=open_file)) as file:
+                with patiently(lambda: open(self._root / _path_of(checked_key(key)), "rb", opener=open_file)) as file:
                     return read(file, os.fstat(file.fileno()).st_size)
             except (FileNotFoundError, NotADirectoryError, IsADirectoryError):
-                raise ObjectMissing(f"{os.path.join(self._name, key)} is missing") from None
+                raise ObjectMissing(f"{os.path.join(self._name, _path_of(key))} is missing") from None
 
         return await self._run(key, open_and_read)
 
@@ -100,16 +107,17 @@ class DirectoryStore:
 
     async def list(self, prefix: str) -> AsyncIterator[StoredObject]:
         checked_prefix(prefix)
-        folders = [prefix]
+        folders = [_path_of(prefix)]
         while folders:
             folder = folders.pop()
+            own_prefix = _SPLIT_NAME.sub(r"\1", folder)
             for number, (name, size_bytes) in enumerate(await self._run(folder, partial(_entries, self._root / folder)), 1):
                 if number % KEYS_PER_SLICE == 0:
                     await asyncio.sleep(0)
                 if size_bytes is None:
                     folders.append(f"{folder}{name}/")
                 else:
-                    yield StoredObject(folder + name, size_bytes)
+                    yield StoredObject(own_prefix + name, size_bytes)
 
     async def delete(self, keys: Sequence[str]) -> None:
         for start in range(0, len(keys), KEYS_PER_SLICE):
@@ -117,7 +125,7 @@ class DirectoryStore:
 
     def _delete(self, keys: Sequence[str]) -> None:
         """Delete files durably, and then the folders that have become empty."""
-        paths = [self._root / checked_key(key) for key in keys]
+        paths = [self._root / _path_of(checked_key(key)) for key in keys]
         for path in paths:
             with contextlib.suppress(FileNotFoundError):
                 patiently(path.unlink)
@@ -130,6 +138,10 @@ class DirectoryStore:
 
     async def close(self) -> None:
         self._threads.close()
+
+
+def _path_of(key: str) -> str:
+    return _LONG_NAME.sub(r"\g<0>+/", key)
 
 
 async def _one(content: Buffer) -> AsyncIterator[Buffer]:

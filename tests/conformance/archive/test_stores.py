@@ -117,6 +117,23 @@ async def test_listing_and_deleting(store: ObjectStore) -> None:
     assert await keys(store) == names[:1]
 
 
+def test_a_directory_splits_only_names_that_are_too_long(tmp_path: Path) -> None:
+    @on_a_loop
+    async def use(store: ObjectStore) -> None:
+        folders = sorted(f"{above}{'t' * length}/" for above in ("", "copies/") for length in (200, 255, 256, 272))
+        names = [f"{folder}0/a" for folder in folders]
+        for name in names:
+            assert await store.create(name, name.encode())
+        assert await keys(store) == names
+        assert sorted(os.listdir(tmp_path)) == [".raftlog-drafts", "copies", "t" * 200, "t" * 200 + "+", "t" * 255]
+        for folder, name in zip(folders, names, strict=True):
+            assert (await keys(store, folder), await store.get(name)) == ([name], name.encode())
+            await store.delete([name])
+        assert os.listdir(tmp_path) == [".raftlog-drafts"]
+
+    use(open_url(str(tmp_path)))
+
+
 @on_a_loop
 async def test_one_of_several_creators_wins(store: ObjectStore) -> None:
     for key in ("owners/1", "owners/2", "owners/3"):
@@ -272,3 +289,19 @@ def test_a_cluster_is_restored_from_s3(server: Seaweed, tmp_path: Path) -> None:
         for topic in ("orders", "prices"):
             send(cluster.bootstrap_servers, topic, [b"new"])
             assert values_of(cluster.bootstrap_servers, topic, 51) == [*values, b"new"]
+
+
+@pytest.mark.long
+def test_topics_with_the_longest_names_are_restored_from_a_directory(tmp_path: Path) -> None:
+    topics, values = {"c" * 249: "false", "t" * 249: "true"}, [b"a", b"b"]
+    (archive := tmp_path / "archive").mkdir()
+    arguments = [archive, "--dir", tmp_path / "new", "--nodes", 1]
+    with Cluster(1, {"archive.url": str(archive)} | QUICK) as cluster:
+        for topic, is_tiered in topics.items():
+            cluster.create_topic(topic, config={"remote.storage.enable": is_tiered})
+            send(cluster.bootstrap_servers, topic, values)
+        ends = {f"{topic}-0": (0, 2) for topic in topics}
+        eventually(lambda: ends_of(restore(*arguments, "--dry-run")) == ends, "the archive", ignoring=AssertionError)
+    assert [each["source"] for each in restore(*arguments)["partitions"]] == ["copy", "tiered"]
+    with in_kit(tmp_path / "new") as cluster:
+        assert [values_of(cluster.bootstrap_servers, topic, 2) for topic in topics] == [values, values]
