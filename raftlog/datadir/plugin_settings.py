@@ -52,6 +52,7 @@ _PROVIDERS: Final[Mapping[str, str]] = {
 TRANSLATED: Final = frozenset({_URL, "archive.cache.bytes", _CREDENTIALS, *_S3_NAMES})
 _UNREADABLE: Final[Mapping[str, str]] = {"compression.enabled": "compresses", "encryption.enabled": "encrypts"}
 _KEEPING: Final = ("cleanup.policy=delete", "retention.ms=-1", "retention.bytes=-1")
+_TOPIC_CHARACTERS_MAX: Final = 232  # With its id, it fills the 255 bytes of a folder's name.
 _COPY_FIRST: Final = "copy the tiered topics to topics without remote.storage.enable, and turn off tiered storage in Kafka"
 
 
@@ -88,6 +89,11 @@ def for_kafka(converted: Mapping[str, str], settings: Settings, image: MetadataI
         result.notes.append(f"this node does not know {REMOTE_METADATA_TOPIC}: check that {PARTITION_COUNT}={count} is what the controllers get")
     if settings.archive_read_only:
         result.obstacles.append("the node has archive.read.only=true, but Kafka would write to the archive and delete from it")
+    if backend.settings["storage.backend.class"] == DIRECTORY_BACKEND:
+        for name in _tiered_topics(image):
+            if len(name) > _TOPIC_CHARACTERS_MAX:
+                problem = f"in a directory, the plugin can't read a tiered topic whose name has more than {_TOPIC_CHARACTERS_MAX} characters"
+                result.obstacles.append(f"{problem}: copy {name} to a topic with a shorter name, and delete it")
     return result
 
 
@@ -218,6 +224,11 @@ def _partition_count(image: MetadataImage) -> int | None:
     return None if topic is None else len(topic.partitions)
 
 
+def _tiered_topics(image: MetadataImage) -> list[str]:
+    return [name for name in sorted(image.topics) if image.topic_configs(name).get("remote.storage.enable", "").lower() == "true"]
+
+
 def _without_archive(settings: Settings, image: MetadataImage, *, lacking: str) -> list[str]:
-    tiered = [name for name in sorted(image.topics) if image.topic_configs(name).get("remote.storage.enable", "").lower() == "true"]
-    return [f"topic {name} has records in remote storage, but the node's file lacks {lacking}" for name in tiered if settings.is_broker]
+    return [
+        f"topic {name} has records in remote storage, but the node's file lacks {lacking}" for name in _tiered_topics(image) if settings.is_broker
+    ]

@@ -270,3 +270,17 @@ def test_an_archive_that_kafka_cannot_continue(tmp_path: Path, capsys: pytest.Ca
     prepare(tmp_path / "node", **settings)
     with_metadata(tmp_path / "node", *TIERED_TOPIC)
     assert problem in refusal(tmp_path / "node", "to-kafka", capsys)
+
+
+@pytest.mark.parametrize(("length", "is_directory", "is_refused"), [(233, True, True), (232, True, False), (249, False, False)])
+def test_kafka_cannot_read_a_long_name_in_a_directory(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], length: int, is_directory: bool, is_refused: bool
+) -> None:
+    name = "t" * length
+    prepare(tmp_path / "node", archive_url=tmp_path.as_posix() if is_directory else "s3://bucket")
+    config = r.ConfigRecord(resource_type=2, resource_name=name, name="remote.storage.enable", value="true")
+    with_metadata(tmp_path / "node", r.TopicRecord(name=name, topic_id=UUID(int=7)), config)
+    if is_refused:
+        assert "more than 232 characters" in refusal(tmp_path / "node", "to-kafka", capsys)
+    else:
+        assert run(["migrate", "to-kafka", str(tmp_path / "node")]) == 0
