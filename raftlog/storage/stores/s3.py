@@ -10,7 +10,9 @@ import re
 import threading
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Iterator, Sequence
 from datetime import timedelta
-from typing import Any, Final, TypeVar
+from functools import cached_property
+from itertools import zip_longest
+from typing import Any, Final, NamedTuple, TypeVar
 
 import obstore
 from obstore.exceptions import BaseError
@@ -30,8 +32,11 @@ REQUEST_S_MAX: Final = 600  # In this time, the parts of six uploads pass a link
 RETRIES_MAX: Final = 2  # The callers try again, too.
 ABORT_S_MAX: Final = 2  # So long does `close` wait for the server to drop unfinished uploads.
 KEYS_PER_SLICE: Final = 500
+DELETES_AT_ONCE: Final = 10  # If the server takes one key per request.
 
-_HINTS: Final = {
+_HINTS: Final[dict[int | str, str]] = {  # By the error's code, or else by its status.
+    "InvalidObjectState": "the object is in a cold storage class: copy it to the standard class, and let no lifecycle rule move objects",
+    "NotImplemented": "it lacks a part of the S3 API",
     301: "check archive.s3.region",
     400: "check archive.s3.region and archive.s3.endpoint",
     401: "check the credentials",
@@ -56,6 +61,16 @@ class _Answered(StoreError):
     """The server has answered with an error."""
 
     status = 0
+    code = ""
+
+    @property
+    def is_unimplemented(self) -> bool:
+        return self.status == 501 or self.code == "NotImplemented"
+
+
+class _Clients(NamedTuple):
+    usual: obstore.store.S3Store
+    patient: obstore.store.S3Store  # For large writes: a server is silent while it receives.
 
 
 class S3Store:
@@ -66,10 +81,18 @@ class S3Store:
         self._bucket = bucket
         self._endpoint = access.endpoint
         self._uses_role = "access_key_id" not in access.credentials
+        self._access = access
         self._client = _client(bucket, access, silence_s_max=SILENCE_S_MAX)
-        self._patient_client = _client(bucket, access, silence_s_max=REQUEST_S_MAX)  # A server is silent while it receives.
+        self._writers = _Clients(self._client, _client(bucket, access, silence_s_max=REQUEST_S_MAX))
+        self._single_deleter: obstore.store.S3Store | None = None  # For a server without DeleteObjects.
         self._uploads: set[asyncio.Future[Any]] = set()
         self._has_conditions: bool | None = None  # True if the server is known to obey If-None-Match.
+
+    @cached_property
+    def _checksum_writers(self) -> _Clients:
+        """A bucket with Object Lock needs a checksum with each write. Others get none: it costs time, and some servers refuse it."""
+        times_s = (SILENCE_S_MAX, REQUEST_S_MAX)
+        return _Clients(*(_client(self._bucket, self._access, silence_s_max=time_s, checksum_algorithm="SHA256") for time_s in times_s))
 
     async def _ask(self, key: str, request: Awaitable[_Result]) -> _Result:
         try:
@@ -80,8 +103,10 @@ class S3Store:
     def _error(self, key: str, text: str) -> StoreError:
         """Return the error in our own words. The text of obstore includes the response, which can repeat the credentials."""
         where = f"{self._bucket}/{key} at {self._endpoint}"
+        if invalid := re.match(r'Encountered object with invalid path: [^"]*"(.*?)"(?: contained|: Encountered)', text, re.DOTALL):
+            return StoreError(f"{where} can't be listed, because the bucket has the key {invalid[1]!r}, which is no valid path: move or delete it")
         status = re.search(r"status code: ([0-9]{3})", text)
-        code = re.search(r'(?:<Code>|code: ")([A-Za-z]{1,60})[<"]', text)
+        code = re.search(r'(?:<Code>|code: ")([A-Za-z]{1,60}[0-9]?)[<"]', text)
         if code and code[1] == "NoSuchBucket":
             return StoreError(f"the bucket {self._bucket.name} does not exist at {self._endpoint}")
         if self._uses_role and (url := re.search(r"Error performing [A-Z]+ (\S+)", text)) and f"/{self._bucket.name}" not in url[1]:
@@ -94,16 +119,29 @@ class S3Store:
         if code and code[1] == "NoSuchKey":  # A bare 404 may come from a proxy, or from another server.
             return ObjectMissing(f"{where} is missing")
         answer = " ".join(found[1] for found in (status, code) if found)
-        error = _Answered(f"{where}: the server answered {answer}" + (f"; {_HINTS[number]}" if number in _HINTS else ""))
-        error.status = number
+        name = code[1] if code else ""
+        hint = _HINTS.get(name) or _HINTS.get(number)
+        error = _Answered(f"{where}: the server answered {answer}" + (f"; {hint}" if hint else ""))
+        error.status, error.code = number, name
         return error
 
     async def put(self, key: str, content: Buffer) -> None:
         await self._put_whole(key, [content])
 
     async def _put_whole(self, key: str, parts: Sequence[Buffer], mode: Any = "overwrite") -> None:
-        client = self._client if sum(map(len, parts)) <= SMALL_BYTES_MAX else self._patient_client
-        await self._ask(key, obstore.put_async(client, checked_key(key), iter(parts), mode=mode, use_multipart=False))
+        """This also finds out whether the bucket needs checksums. A node writes such objects all the time, so `_put_multipart` need not."""
+
+        async def put_by(writers: _Clients) -> None:
+            client = writers.usual if sum(map(len, parts)) <= SMALL_BYTES_MAX else writers.patient
+            await self._ask(key, obstore.put_async(client, checked_key(key), iter(parts), mode=mode, use_multipart=False))
+
+        try:
+            await put_by(tried := self._writers)
+        except _Answered as error:
+            if error.code not in ("InvalidRequest", "MissingContentMD5") or tried is self._checksum_writers:
+                raise
+            await put_by(self._checksum_writers)
+            self._writers = self._checksum_writers
 
     async def put_parts(self, key: str, parts: AsyncIterable[Buffer]) -> None:
         rest, first, size_bytes = aiter(parts), [], 0
@@ -131,7 +169,7 @@ class S3Store:
             self._uploads.discard(upload)
             _ = upload.cancelled() or upload.exception()  # Nobody waits for an upload that is being aborted.
 
-        request = obstore.put_async(self._patient_client, checked_key(key), feed(), chunk_size=PART_BYTES, max_concurrency=PARTS_IN_FLIGHT_MAX)
+        request = obstore.put_async(self._writers.patient, checked_key(key), feed(), chunk_size=PART_BYTES, max_concurrency=PARTS_IN_FLIGHT_MAX)
         upload = asyncio.ensure_future(request)
         self._uploads.add(upload)
         upload.add_done_callback(ended)
@@ -149,24 +187,24 @@ class S3Store:
             handed.put_nowait(StoreError("the upload was given up"))
 
     async def create(self, key: str, content: Buffer) -> bool:
-        if not self._has_conditions:
-            with contextlib.suppress(ObjectMissing):
-                await self.size(key)
-                return False
+        if not self._has_conditions and await self._exists(key):
+            return False
         is_created = await self._create(key, content)
         if is_created and self._has_conditions is None:
             self._has_conditions = not await self._create(key, content)
             if not self._has_conditions:
-                logger.warning("%s ignores If-None-Match: stop this cluster before you restore from %s", self._endpoint, self._bucket)
+                logger.warning("%s does not obey If-None-Match: stop this cluster before you restore from %s", self._endpoint, self._bucket)
         return is_created
 
     async def _create(self, key: str, content: Buffer) -> bool:
         try:
             await self._put_whole(key, [content], "create")
         except _Answered as error:
-            if error.status not in (304, 412):
+            if error.status in (304, 412):
+                return False
+            if self._has_conditions or not error.is_unimplemented:
                 raise
-            return False
+            await self._put_whole(key, [content])  # As if the server ignored the condition. `create` has checked that the key is free.
         return True
 
     async def get(self, key: str, *, start: int = 0, end: int | None = None) -> Buffer:
@@ -189,16 +227,42 @@ class S3Store:
             await self.get(key, end=1)  # Unlike the response to HEAD, this one says what is wrong: a missing object, bucket or permission.
             return (await self._ask(key, obstore.head_async(self._client, key)))["size"]
 
+    async def _exists(self, key: str) -> bool:
+        try:
+            await self.size(key)
+        except ObjectMissing:
+            return False
+        return True
+
     async def list(self, prefix: str) -> AsyncIterator[StoredObject]:
         slices = obstore.list(self._client, checked_prefix(prefix) or None, chunk_size=KEYS_PER_SLICE)
         while entries := await self._ask(prefix, anext(slices, None)):
-            for entry in entries:
-                if len(entry["path"]) > len(prefix):  # Web consoles make an empty object for a folder.
-                    yield StoredObject(entry["path"], entry["size"])
+            for entry, following in zip_longest(entries, entries[1:]):
+                key, size_bytes = entry["path"], entry["size"]
+                if len(key) > len(prefix) and (size_bytes or not await self._is_folder(key, following["path"] if following else "")):
+                    yield StoredObject(key, size_bytes)
+
+    async def _is_folder(self, key: str, next_key: str) -> bool:
+        """Web consoles make an empty object for a folder. Its key ends with `/`, but obstore lists it without that."""
+        return next_key.startswith(f"{key}/") or not await self._exists(key)
 
     async def delete(self, keys: Sequence[str]) -> None:
         for start in range(0, len(keys), KEYS_PER_SLICE):
-            await self._ask(keys[start], obstore.delete_async(self._client, [checked_key(key) for key in keys[start : start + KEYS_PER_SLICE]]))
+            await self._delete([checked_key(key) for key in keys[start : start + KEYS_PER_SLICE]])
+
+    async def _delete(self, keys: Sequence[str]) -> None:
+        if self._single_deleter is None:
+            try:
+                return await self._ask(keys[0], obstore.delete_async(self._client, keys))
+            except _Answered as error:
+                if not error.is_unimplemented:
+                    raise
+            self._single_deleter = _client(self._bucket, self._access, silence_s_max=SILENCE_S_MAX, disable_bulk_delete=True)
+        for start in range(0, len(keys), DELETES_AT_ONCE):
+            requests = [self._ask(key, obstore.delete_async(self._single_deleter, key)) for key in keys[start : start + DELETES_AT_ONCE]]
+            for result in await asyncio.gather(*requests, return_exceptions=True):
+                if result is not None and not isinstance(result, ObjectMissing):
+                    raise result
 
     async def close(self) -> None:
         if self._uploads:
@@ -214,10 +278,10 @@ async def _chained(first: list[Buffer], rest: AsyncIterator[Buffer]) -> AsyncIte
         yield part
 
 
-def _client(bucket: Bucket, access: Access, *, silence_s_max: int) -> obstore.store.S3Store:
+def _client(bucket: Bucket, access: Access, *, silence_s_max: int, **more: object) -> obstore.store.S3Store:
     is_plain = access.endpoint.startswith("http:")
     # Without TLS, only the signed hash of the content lets the server notice damage on the way.
-    config: Any = {"endpoint": access.endpoint, "region": access.region, "unsigned_payload": not is_plain, **access.credentials}
+    config: Any = {"endpoint": access.endpoint, "region": access.region, "unsigned_payload": not is_plain, **access.credentials, **more}
     times = {"connect_timeout": CONNECT_S_MAX, "read_timeout": silence_s_max, "timeout": REQUEST_S_MAX}
     options: Any = {"allow_http": is_plain} | {name: timedelta(seconds=time_s) for name, time_s in times.items()}
     if access.authorities is not None:

@@ -214,7 +214,7 @@ def test_a_server_that_ignores_conditions_is_noticed(caplog: pytest.LogCaptureFi
     with serving() as server:
         assert asyncio.run(create(server.url)) == [True, False, True]
     assert server.objects == {"/bucket/a": b"1", "/bucket/b": b"3"}
-    assert caplog.text.count("ignores If-None-Match") == 1
+    assert caplog.text.count("does not obey If-None-Match") == 1
 
 
 def test_an_own_authority_is_trusted_only_if_it_is_set(tmp_path: Path) -> None:

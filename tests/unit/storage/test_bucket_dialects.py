@@ -1,0 +1,153 @@
+"""Buckets that lack a part of the S3 API, or have objects of others. The server here answers as users report it of real ones."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import re
+import threading
+from collections.abc import AsyncIterator, Iterator
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from typing import Any
+from urllib.parse import unquote
+
+import pytest
+
+from raftlog.environment import ObjectStore
+from raftlog.errors import StoreError
+from raftlog.storage.stores.opening import open_url
+
+
+class Handler(BaseHTTPRequestHandler):
+    """A bucket without DeleteObjects. The server's `refuses` gets the method and the headers, and may return a status and a code."""
+
+    server: Any
+
+    def result(self) -> tuple[int, str]:
+        objects, (path, _, query) = self.server.objects, self.path.partition("?")
+        key, content = unquote(path).removeprefix("/bucket/"), self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        self.server.requests.append((self.command, str(self.headers).lower()))
+        if refusal := self.server.refuses(*self.server.requests[-1]):
+            return refusal
+        if "list-type" in query:
+            entry = "<Contents><Key>{}</Key><Size>{}</Size><LastModified>2026-01-01T00:00:00Z</LastModified></Contents>"
+            return 200, f"<Result>{''.join(entry.format(name, len(objects[name])) for name in sorted(objects))}</Result>"
+        if self.command == "POST":
+            return (400, "NotImplemented") if query == "delete" else (200, "<Result><UploadId>1</UploadId><ETag>1</ETag></Result>")
+        if self.command == "PUT":
+            if "If-None-Match" in self.headers and key in objects:
+                return 412, "PreconditionFailed"
+            objects[key] = content
+        elif key not in objects:
+            return 404, "NoSuchKey"
+        elif self.command == "DELETE":
+            del objects[key]
+        return 200, ""
+
+    def answer(self) -> None:
+        status, text = self.result()
+        body = (text if status == 200 else f"<Error><Code>{text}</Code></Error>").encode()
+        self.send_response(status)
+        for name, value in {"Content-Length": len(body), "ETag": '"1"', "Last-Modified": self.date_time_string()}.items():
+            self.send_header(name, str(value))
+        with contextlib.suppress(ConnectionError):
+            self.end_headers()
+            self.wfile.write(b"" if self.command == "HEAD" else body)
+
+    do_GET = do_PUT = do_HEAD = do_POST = do_DELETE = answer
+
+    def log_message(self, *_: object) -> None:
+        pass
+
+
+class Server(ThreadingHTTPServer):
+    request_queue_size = 32
+
+
+@pytest.fixture
+def server() -> Iterator[Any]:
+    running: Any = Server(("127.0.0.1", 0), Handler)
+    running.requests, running.objects, running.refuses = [], {}, lambda *_: None
+    threading.Thread(target=running.serve_forever, args=(0.01,), daemon=True).start()
+    with running:
+        yield running
+        running.shutdown()
+
+
+@pytest.fixture
+def store(server: Any) -> ObjectStore:
+    keys = {"archive.s3.access.key.id": "id", "archive.s3.secret.access.key": "secret"}
+    return open_url("s3://bucket/shop", keys | {"archive.s3.endpoint": f"http://127.0.0.1:{server.server_port}"})
+
+
+def without_conditions(_method: str, headers: str) -> tuple[int, str] | None:
+    return (501, "NotImplemented") if "if-none-match" in headers else None
+
+
+def listed(store: ObjectStore) -> list[str]:
+    async def keys() -> list[str]:
+        return [stored.key async for stored in store.list("")]
+
+    return asyncio.run(keys())
+
+
+def test_a_server_that_refuses_conditions_gets_plain_writes(server: Any, store: ObjectStore, caplog: pytest.LogCaptureFixture) -> None:
+    server.refuses = without_conditions
+    assert [asyncio.run(store.create("a", content)) for content in (b"1", b"2")] == [True, False]
+    assert server.objects == {"shop/a": b"1"}
+    assert caplog.text.count("does not obey If-None-Match") == 1
+
+
+def test_a_server_that_has_obeyed_conditions_gets_no_plain_write(server: Any, store: ObjectStore) -> None:
+    assert asyncio.run(store.create("a", b"1"))
+    server.refuses = without_conditions
+    with pytest.raises(StoreError, match="501 NotImplemented; it lacks a part of the S3 API"):
+        asyncio.run(store.create("a", b"2"))
+    assert server.objects == {"shop/a": b"1"}
+
+
+def test_keys_are_deleted_one_by_one_if_the_server_needs_that(server: Any, store: ObjectStore) -> None:
+    server.objects.update({f"shop/{number}": b"x" for number in range(13)})
+    asyncio.run(store.delete(["missing", *map(str, range(12))]))
+    server.refuses = lambda *_: (403, "AccessDenied")
+    with pytest.raises(StoreError, match=r"shop/12 .* AccessDenied"):
+        asyncio.run(store.delete(["12"]))
+    assert list(server.objects) == ["shop/12"]
+    assert [method for method, _ in server.requests] == ["POST", *["DELETE"] * 14]
+
+
+@pytest.mark.parametrize("code", ["InvalidRequest", "MissingContentMD5"])
+def test_checksums_are_sent_once_the_server_needs_them(server: Any, store: ObjectStore, code: str) -> None:
+    async def parts() -> AsyncIterator[bytes]:
+        yield bytes(6 * 2**20)
+
+    server.refuses = lambda method, headers: (400, code) if method == "PUT" and "x-amz-checksum-sha256" not in headers else None
+    assert asyncio.run(store.create("a", b"1"))
+    asyncio.run(store.put_parts("b", parts()))
+    assert sum(bool(server.refuses(*request)) for request in server.requests) == 1
+
+
+def test_checksums_that_do_not_help_are_not_kept(server: Any, store: ObjectStore) -> None:
+    server.refuses = lambda *_: (400, "InvalidRequest")
+    for _ in range(2):
+        with pytest.raises(StoreError, match="InvalidRequest"):
+            asyncio.run(store.put("a", b"1"))
+    assert ["x-amz-checksum" in headers for _, headers in server.requests] == [False, True] * 2
+
+
+@pytest.mark.parametrize("key", ["shop/notes//readme.txt", "shop/a/../b", 'shop/a"\nb'])
+def test_a_key_that_stops_the_listing_is_named(server: Any, store: ObjectStore, key: str) -> None:
+    server.objects[key] = b"x"
+    with pytest.raises(StoreError, match=f"the key {re.escape(repr(key))}.* move or delete it"):
+        listed(store)
+
+
+def test_folders_are_not_listed_but_empty_objects_are(server: Any, store: ObjectStore) -> None:
+    server.objects.update(dict.fromkeys(["shop/", "shop/a/", "shop/a/empty", "shop/b/", "shop/b/c/"], b""))
+    assert listed(store) == ["a/empty"]
+
+
+def test_an_object_in_cold_storage_is_explained(server: Any, store: ObjectStore) -> None:
+    server.refuses = lambda *_: (403, "InvalidObjectState")
+    with pytest.raises(StoreError, match="403 InvalidObjectState; the object is in a cold storage class"):
+        asyncio.run(store.get("a"))
