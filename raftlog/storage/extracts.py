@@ -25,6 +25,7 @@ from raftlog.storage.loading import end_marker
 from raftlog.storage.log import Log
 
 READ_BYTES: Final = 128 * 1024  # In one slice, which takes about a tenth of a millisecond.
+SEND_BYTES: Final = 256 * 1024  # The same in the second pass.
 BATCHES_PER_SLICE: Final = 32
 INDEX_INTERVAL_BYTES: Final = 64 * 1024  # Readers load whole blocks, so more entries would save nothing.
 
@@ -70,7 +71,7 @@ async def extract(
         return offset if scan.size_bytes < size_bytes_max else end_offset
 
     try:
-        async for chunk in _chunks(log, start_offset, end_offset, is_valid, feed, pause):
+        async for chunk in _chunks(log, start_offset, end_offset, is_valid, feed, pause, READ_BYTES):
             checksums.add(chunk)
     except UnsupportedForMessageFormat as error:
         raise CorruptMessage(str(error)) from None
@@ -97,7 +98,7 @@ async def content_of(log: Log, found: Extract, *, is_valid: Callable[[], bool], 
     The parts are known to be right only when the last one comes, so the caller must not publish any before.
     """
     segment, checksums, parts, sent_bytes = found.segment, _Checksums(), list[Buffer](), 0
-    async for chunk in _chunks(log, max(segment.start_offset, log.log_start_offset), segment.end_offset, is_valid, _end_of, pause):
+    async for chunk in _chunks(log, max(segment.start_offset, log.log_start_offset), segment.end_offset, is_valid, _end_of, pause, SEND_BYTES):
         checksums.add(chunk)
         parts.append(chunk)
         if sent_bytes + BLOCK_BYTES <= checksums.size_bytes < segment.size_bytes:
@@ -109,12 +110,18 @@ async def content_of(log: Log, found: Extract, *, is_valid: Callable[[], bool], 
 
 
 async def _chunks(
-    log: Log, offset: Offset, end_offset: Offset, is_valid: Callable[[], bool], feed: Callable[[Buffer], Generator[None, None, Offset]], pause: Pause
+    log: Log,
+    offset: Offset,
+    end_offset: Offset,
+    is_valid: Callable[[], bool],
+    feed: Callable[[Buffer], Generator[None, None, Offset]],
+    pause: Pause,
+    size_bytes: int,
 ) -> AsyncIterator[Buffer]:
     """Yield whole batches. `feed` looks at each chunk, and returns the offset after it."""
     while offset < end_offset:
         try:
-            chunk = await log.read_cold(offset, size_bytes_max=READ_BYTES, end_offset=end_offset, minimum_one_batch=True) if is_valid() else None
+            chunk = await log.read_cold(offset, size_bytes_max=size_bytes, end_offset=end_offset, minimum_one_batch=True) if is_valid() else None
         except OffsetOutOfRange:
             chunk = None
         if chunk is None or not is_valid():

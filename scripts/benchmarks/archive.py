@@ -7,7 +7,7 @@ import signal
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -18,6 +18,7 @@ from benchmarks.archive_clusters import Plan
 from benchmarks.archive_starts import replace_broker, start_and_memory
 from benchmarks.archive_traffic import latency, upload_and_read
 from benchmarks.cluster import print_measures
+from benchmarks.measures import Measure
 from raftlog.client.errors import ClientError
 
 # Uploads are what the reads read, so one function measures both.
@@ -53,15 +54,25 @@ def measure(plan: Plan) -> bool:
     return not has_failed
 
 
+def print_markdown(measures: Sequence[Measure]) -> None:
+    print("| what | median | range | target |\n|---|--:|--:|---|")
+    for what, median, least, most, _, target in (each.row() for each in measures):
+        print(f"| {'… ' * what.startswith(' ')}{what.strip()} | {median} | {'' if least == most else f'{least} to {most}'} | {target} |")
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(prog="scripts/bench archive", description=__doc__)
     parser.add_argument("--only", action="append", choices=PARTS, help="run only this part (can be repeated)")
-    parser.add_argument("--runs", type=positive(int), default=3, help="samples of each row, except those of replace (default 3)")
+    parser.add_argument(
+        "--runs", type=positive(int), default=3, help="samples of each row; latency takes twice as many and one more, replace one (default 3)"
+    )
     parser.add_argument("--mebibytes", type=positive(int), default=512, help="the size of each upload and read (default 512)")
     parser.add_argument("--segments", type=positive(int), default=100_000, help="the remote segments of start (default 100000)")
     parser.add_argument("--gigabytes", type=positive(float), default=5.0, help="the size of the partition of replace (default 5)")
     parser.add_argument("--kafka", action="store_true", help="also measure upload and read of Apache Kafka with Aiven's plugin; needs java and mvn")
-    parser.add_argument("--json", action="store_true", help="print all samples as JSON")
+    form = parser.add_mutually_exclusive_group()
+    form.add_argument("--markdown", action="store_true", help="print the table for raftlog/docs/benchmarks.md")
+    form.add_argument("--json", action="store_true", help="print all samples as JSON")
     options = parser.parse_args()
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # As Ctrl-C: the servers are stopped.
     with tempfile.TemporaryDirectory(prefix="raftlog-archive-") as directory:
@@ -84,7 +95,10 @@ def main() -> int:
         try:
             return 0 if measure(plan) else 1
         finally:
-            print_measures(plan.measures, as_json=options.json)
+            if options.markdown:
+                print_markdown(plan.measures)
+            else:
+                print_measures(plan.measures, as_json=options.json)
 
 
 if __name__ == "__main__":

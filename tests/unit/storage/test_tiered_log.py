@@ -118,7 +118,7 @@ async def extract_of(log: Log, start: int, end: int) -> Extract:
 @pytest.mark.parametrize("seed", seeds(20, short=5))
 def test_an_extract_has_the_batches_epochs_producers_and_indexes_of_its_range(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     chance = random.Random(seed)
-    for name in ("BLOCK_BYTES", "READ_BYTES", "INDEX_INTERVAL_BYTES"):
+    for name in ("BLOCK_BYTES", "READ_BYTES", "SEND_BYTES", "INDEX_INTERVAL_BYTES"):
         monkeypatch.setattr(extracts, name, chance.choice((100, 300, 700)))
 
     async def main() -> None:
@@ -141,7 +141,7 @@ def test_an_extract_has_the_batches_epochs_producers_and_indexes_of_its_range(se
 
 @pytest.mark.parametrize("block_bytes", [100, 2**20])
 def test_damage_on_the_disk_is_noticed_in_either_pass(block_bytes: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    for name in ("BLOCK_BYTES", "READ_BYTES"):
+    for name in ("BLOCK_BYTES", "SEND_BYTES"):
         monkeypatch.setattr(extracts, name, block_bytes)
 
     async def main() -> None:
