@@ -33,6 +33,8 @@ OFFSET_ENTRY: Final = struct.Struct(">II")  # The entries of Kafka's index files
 TIME_ENTRY: Final = struct.Struct(">qI")
 ABORTED_ENTRY: Final = struct.Struct(">hqqqq")
 
+_CRC_END: Final = b'%08x"}}'
+_CRC_END_BYTES: Final = len(_CRC_END % 0)
 _FOLDER: Final = re.compile(r"([^/]+)-([A-Za-z0-9_-]{22})/")
 
 _Size: TypeAlias = Annotated[int, msgspec.Meta(ge=0)]
@@ -107,6 +109,7 @@ class _Description(Struct, frozen=True, rename="camel"):
     segment_leader_epochs: dict[LeaderEpoch, Offset]
     raftlog_checksums: Checksums | None = None
     raftlog_generation: int | None = None  # That of the archive's owner.
+    raftlog_crc: str | None = None  # The CRC-32C of the manifest up to this value, in hexadecimal. It must be the last field.
 
 
 class Manifest(Struct, frozen=True, rename="camel", omit_defaults=True):
@@ -130,10 +133,10 @@ class Manifest(Struct, frozen=True, rename="camel", omit_defaults=True):
             raise ValueError(f"its version is {manifest.version}, and this release reads version 1")
         if manifest.compression or manifest.encryption is not None:
             raise ValueError("Kafka's plugin has compressed or encrypted its segment, which raftlog can't read")
+        own = manifest.remote_log_segment_metadata  # Damage may hide one of the two fields, and must not make it look like Kafka's.
+        if (own.raftlog_crc is not None or own.raftlog_generation is not None) and _sealed(content) != content:
+            raise ValueError("its checksum is wrong")
         return manifest
-
-    def encode(self) -> bytes:
-        return msgspec.json.encode(self)
 
     @property
     def checksums(self) -> Checksums | None:
@@ -213,8 +216,15 @@ def encode_objects(
         dict(segment.epochs),
         Checksums(crc32c(content), blocks),
         generation,
+        f"{0:08x}",
     )
     last_chunk_bytes = (segment.size_bytes - 1) % PLUGIN_CHUNK_BYTES + 1
     chunks = _Chunks("fixed", PLUGIN_CHUNK_BYTES, segment.size_bytes, PLUGIN_CHUNK_BYTES, last_chunk_bytes)
     where = _Ranges(ranges[0], ranges[1], ranges[2], ranges[3], ranges[4] if len(indexes.aborted) else None)
-    return content, Manifest("1", chunks, where, False, description).encode()
+    return content, _sealed(msgspec.json.encode(Manifest("1", chunks, where, False, description)))
+
+
+def _sealed(manifest: Buffer) -> bytes:
+    """Return a manifest with the right value of its last field."""
+    start = bytes(manifest[:-_CRC_END_BYTES])
+    return start + _CRC_END % crc32c(start)

@@ -244,7 +244,8 @@ def test_a_damaged_newest_state_is_a_loss(archive: Path, tmp_path: Path) -> None
 def test_segments_that_kafka_has_added_after_the_state_are_a_loss(archive: Path) -> None:
     path = max(archive.glob("orders-*/0/*.rsm-manifest"))
     manifest = json.loads(path.read_text())
-    del manifest["remoteLogSegmentMetadata"]["raftlogChecksums"]
+    for field in ("raftlogChecksums", "raftlogGeneration", "raftlogCrc"):
+        del manifest["remoteLogSegmentMetadata"][field]
     path.write_text(json.dumps(manifest))
     uploaded_ms = manifest["remoteLogSegmentMetadata"]["eventTimestampMs"]
     rewrite_state(archive, written_ms=uploaded_ms + 1)

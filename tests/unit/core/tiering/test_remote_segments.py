@@ -145,6 +145,15 @@ def test_a_manifest_describes_its_segment_and_guards_its_indexes() -> None:
         Manifest.parse(encoded.replace(b'"version":"1"', b'"version":"2"'))
 
 
+def test_each_wrong_bit_of_a_manifest_is_noticed() -> None:
+    encoded = encode_objects(NAME, segment_of([0] * 10, 3, 10), Indexes(b"", b"", b"", b"", b""), (1,), broker_id=1, generation=1)[1]
+    for place in range(8 * len(encoded)):
+        wrong = bytearray(encoded)
+        wrong[place // 8] ^= 1 << place % 8
+        with pytest.raises(ValueError, match=r"^its? |plugin"):
+            Manifest.parse(wrong)
+
+
 @each_seed
 def test_records_never_seem_to_have_waited_less_than_they_have(seed: int) -> None:
     chance, waiting, ends, archived = random.Random(seed), Waiting(-1), [0], 0
