@@ -11,7 +11,7 @@ import pytest
 from raftlog.config.loading import load
 from raftlog.core.controller import tiering
 from raftlog.core.controller.brokers import decide_register
-from raftlog.core.controller.configs import decide_incremental_alter_configs
+from raftlog.core.controller.configs import decide_alter_configs, decide_incremental_alter_configs
 from raftlog.core.controller.topics import decide_create_topics, decide_delete_topics
 from raftlog.core.metadata import records as r
 from raftlog.core.metadata.features import ARCHIVE_FEATURE, TIERS_NEW_TOPICS_FEATURE, bootstrap_records
@@ -93,6 +93,14 @@ def test_tiering_waits_for_all_nodes() -> None:
 def test_changes_of_a_tiered_topic(changes, problem) -> None:
     error = alter(create(cluster(BOTH), "orders", {})[0], "orders", changes)
     assert error is None if problem is None else problem in error
+
+
+@pytest.mark.parametrize(("configs", "kept"), [({"retention.ms": "5"}, TIERED), ({"remote.log.delete.on.disable": "true"}, {})])
+def test_a_request_that_replaces_all_configs_ends_tiering_only_with_consent(configs, kept) -> None:
+    image, _ = create(cluster(BOTH), "orders", {"segment.ms": "1000"})
+    listed = [Fields(name=name, value=value) for name, value in configs.items()]
+    request = Fields(resources=[Fields(resource_type=r.RESOURCE_TOPIC, resource_name="orders", configs=listed)], validate_only=False)
+    assert dict(applied(image, decide_alter_configs(image, request, settings=SETTINGS).records).topic_configs("orders")) == configs | kept
 
 
 def test_a_broker_without_the_archive_is_refused_once_a_topic_is_tiered() -> None:
