@@ -323,7 +323,7 @@ class FetchService:
         found: Mapping[int, RemoteRecords | ApiError | StoreError]
         try:
             remote = require_archive(self._hosted.remote, next(iter(wanted.values()))[0])
-            found = await read_remote(remote, fetch.limits, wanted, size_bytes=sum(len(result.records) for result in fetch.results))
+            found = await read_remote(remote, fetch.limits, wanted, sizes=[len(result.records) for result in fetch.results])
         except StoreError as error:
             found = dict.fromkeys(wanted, error)
         for index, result in found.items():

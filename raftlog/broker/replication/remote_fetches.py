@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 from raftlog.broker.replication.partition import Partition
@@ -15,14 +15,15 @@ BESIDE_LOCAL_MS: Final = 10  # Enough to read from the cache.
 
 
 async def read_remote(
-    remote: RemoteLogs, limits: FetchLimits, wanted: Mapping[int, tuple[Partition, FetchTarget]], *, size_bytes: int
+    remote: RemoteLogs, limits: FetchLimits, wanted: Mapping[int, tuple[Partition, FetchTarget]], *, sizes: Sequence[int]
 ) -> dict[int, RemoteRecords | ApiError | StoreError]:
     """Read several partitions at the same time, and return the results of those that are ready in time.
 
-    The response has `size_bytes` of other partitions. Unless that is 0, it does not wait for an archive that is slow: the client
+    `sizes` are the bytes that the response has of each partition. If it has any, it does not wait for an archive that is slow: the client
     gets those records with a later fetch, from the cache.
     """
     tasks: dict[int, asyncio.Task[RemoteRecords | ApiError | StoreError]] = {}
+    size_bytes, first_local = sum(sizes), next((index for index, size in enumerate(sizes) if size), len(sizes))
     left_bytes = limits.size_bytes_max - size_bytes
     for index, (partition, target) in wanted.items():
         is_first = not tasks and not size_bytes
@@ -30,7 +31,7 @@ async def read_remote(
             break
         size_bytes_max = min(target.size_bytes_max, left_bytes)
         left_bytes -= size_bytes_max
-        tasks[index] = asyncio.ensure_future(_read(remote, limits, partition, target, size_bytes_max, not size_bytes))
+        tasks[index] = asyncio.ensure_future(_read(remote, limits, partition, target, size_bytes_max, index < first_local))
     try:
         if tasks:
             await asyncio.wait(tasks.values(), timeout=(min(remote.fetch_wait_ms, BESIDE_LOCAL_MS) if size_bytes else remote.fetch_wait_ms) / 1000)
@@ -38,17 +39,18 @@ async def read_remote(
         results = {index: task.result() for index, task in tasks.items() if not task.cancel()}
     if not size_bytes and results and all(isinstance(result, StoreError) for result in results.values()):
         await asyncio.sleep(remote.fetch_wait_ms / 1000)  # Some clients ask again at once.
-    return _within(results, wanted, limits.size_bytes_max - size_bytes)
+    return _within(results, wanted, limits.size_bytes_max - size_bytes, is_empty=not size_bytes)
 
 
 def _within(
-    results: dict[int, RemoteRecords | ApiError | StoreError], wanted: Mapping[int, tuple[Partition, FetchTarget]], left_bytes: int
+    results: dict[int, RemoteRecords | ApiError | StoreError], wanted: Mapping[int, tuple[Partition, FetchTarget]], left_bytes: int, *, is_empty: bool
 ) -> dict[int, RemoteRecords | ApiError | StoreError]:
-    """Leave out batches that exceed the limits, except for the first one of the response (KIP-74)."""
+    """Leave out batches that exceed the limits, except for the first one (KIP-74). Beside local records, that must fit the response."""
     is_first = True
     for index, result in list(results.items()):
         if isinstance(result, RemoteRecords) and len(result.batches):
-            if is_first or len(result.batches) <= min(left_bytes, wanted[index][1].size_bytes_max):
+            size_bytes_max = left_bytes if is_first else min(left_bytes, wanted[index][1].size_bytes_max)
+            if (is_first and is_empty) or len(result.batches) <= size_bytes_max:
                 left_bytes -= len(result.batches)
             else:
                 del results[index]
