@@ -9,7 +9,7 @@ from raftlog.environment import Buffer
 from raftlog.errors import CorruptMessage, MessageTooLarge, StorageError
 from raftlog.ids import NO_TIMESTAMP, LeaderEpoch, Offset
 from raftlog.protocol.batches import BatchHeader, iterate_batches
-from raftlog.protocol.partial_batches import place_records
+from raftlog.protocol.partial_batches import PlacedRecord, place_records
 from raftlog.storage.log import Log
 from raftlog.storage.steps import run_cold
 from raftlog.storage.unpacking import unpack
@@ -61,7 +61,23 @@ async def offset_of_max_timestamp(log: Log) -> TimestampOffset | None:
     largest_ms, offset = max(found, key=lambda newest: newest[0], default=(NO_TIMESTAMP, 0))
     if largest_ms == NO_TIMESTAMP:
         return None
-    return await _first_record(log, max(offset, log.log_start_offset), largest_ms)
+    return await _first_record(log, max(offset, log.log_start_offset), largest_ms) or await _newest_after_start(log)
+
+
+async def _newest_after_start(log: Log) -> TimestampOffset | None:
+    """Read the rest of the first segment, whose largest timestamp belongs to a record before the log's start."""
+    offset, largest_ms = log.log_start_offset, NO_TIMESTAMP
+    for segment, end_offset in list(log.segments.with_ends(log.log_end_offset)):
+        if segment.base_offset >= offset and segment.size_bytes and not segment.is_removed:
+            largest_ms = max(largest_ms, segment.newest()[0])
+        while segment.base_offset < (offset := max(offset, log.log_start_offset)) < min(end_offset, log.log_end_offset):
+            data = await log.read_cold(offset, size_bytes_max=READ_BYTES, end_offset=min(end_offset, log.log_end_offset), minimum_one_batch=True)
+            offset = end_offset
+            for header, batch in iterate_batches(data):
+                largest_ms = max(largest_ms, await largest_in_batch(log, header, batch, start_offset=log.log_start_offset))
+                offset = header.end_offset
+            await asyncio.sleep(0)
+    return None if largest_ms == NO_TIMESTAMP else await offset_for_timestamp(log, largest_ms)
 
 
 async def _first_record(log: Log, start_offset: Offset, timestamp_ms: int) -> TimestampOffset | None:
@@ -88,7 +104,7 @@ async def first_in_batch(log: Log, header: BatchHeader, batch: Buffer, timestamp
 
     def first_in(content: bytes) -> TimestampOffset | None:
         for record in place_records(header, content):
-            record_ms = header.max_timestamp_ms if header.is_log_append_time else header.base_timestamp_ms + record.timestamp_delta_ms
+            record_ms = _time_of(header, record)
             if record.offset >= start_offset and record_ms >= timestamp_ms:
                 return TimestampOffset(record_ms, record.offset, header.leader_epoch)
         return None
@@ -97,3 +113,21 @@ async def first_in_batch(log: Log, header: BatchHeader, batch: Buffer, timestamp
         return await unpack(header, batch, log.config, first_in)
     except (CorruptMessage, MessageTooLarge):
         return TimestampOffset(header.max_timestamp_ms, start_offset, header.leader_epoch)
+
+
+async def largest_in_batch(log: Log, header: BatchHeader, batch: Buffer, *, start_offset: Offset) -> int:
+    """Return the largest timestamp of the records from `start_offset` on, or NO_TIMESTAMP."""
+
+    def largest_in(content: bytes) -> int:
+        return max((_time_of(header, record) for record in place_records(header, content) if record.offset >= start_offset), default=NO_TIMESTAMP)
+
+    if not header.record_count or header.last_offset < start_offset:
+        return NO_TIMESTAMP
+    try:
+        return header.max_timestamp_ms if header.base_offset >= start_offset else await unpack(header, batch, log.config, largest_in)
+    except (CorruptMessage, MessageTooLarge):
+        return header.max_timestamp_ms
+
+
+def _time_of(header: BatchHeader, record: PlacedRecord) -> int:
+    return header.max_timestamp_ms if header.is_log_append_time else header.base_timestamp_ms + record.timestamp_delta_ms

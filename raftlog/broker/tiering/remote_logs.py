@@ -268,16 +268,31 @@ class ArchivedLogs:
     async def _newest(self, partition: Partition) -> TimestampOffset | None:
         """Return the first record with the largest timestamp. That of the first segment may belong to a record before the log's start."""
         local = await timestamps.offset_of_max_timestamp(partition.log)
-        offset, times_ms = 0, list[int]()
-        while (part := await self._next_part(partition, offset)) is not None:
-            offset = part.end_offset
-            times_ms.append(part.segment.max_timestamp_ms)
-            if len(times_ms) % PARTS_PER_SLICE == 0:
+        parts: list[Part] = []
+        while (part := await self._next_part(partition, parts[-1].end_offset if parts else 0)) is not None:
+            parts.append(part)
+            if len(parts) % PARTS_PER_SLICE == 0:
                 await asyncio.sleep(0)
-        for time_ms in dict.fromkeys((max(times_ms, default=-1), max(times_ms[1:], default=-1))):
-            if time_ms >= (0 if local is None else local.timestamp_ms) and (found := await self._search(partition, time_ms)) is not None:
-                return found
-        return local
+        local_ms, times_ms = 0 if local is None else local.timestamp_ms, [part.segment.max_timestamp_ms for part in parts]
+        if max(times_ms, default=-1) < local_ms:
+            return local
+        if (found := await self._search(partition, max(times_ms))) is not None:
+            return found
+        return await self._search(partition, max(await self._largest_in(partition, parts[0]), *times_ms[1:], local_ms))
+
+    async def _largest_in(self, partition: Partition, part: Part) -> int:
+        """Return the largest timestamp of a part."""
+        source, largest_ms = Source.of(remote_name(partition), part.segment), -1
+        with self._files.checking(source, LOG):
+            position = await self._start_for(source, part.start_offset)
+            while position < source.segment.size_bytes:
+                for header, batch in iterate_batches(await self._batches_at(source, position)):
+                    position += verify(batch).size_bytes
+                    if header.base_offset >= part.end_offset:
+                        return largest_ms
+                    largest_ms = max(largest_ms, await timestamps.largest_in_batch(partition.log, header, batch, start_offset=part.start_offset))
+                await asyncio.sleep(0)
+        return largest_ms
 
 
 def _whole_batches(content: Buffer, *, end_offset: Offset, segment_end: Offset, is_checked: bool) -> Generator[None, None, _Batches]:
