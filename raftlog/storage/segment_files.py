@@ -226,6 +226,11 @@ class SegmentFiles:
         timestamp_ms = self.newest()[0]
         return timestamp_ms if timestamp_ms >= 0 else self._directory.files.modified_ms(self.path())
 
+    def age_ms(self, now_ms: int) -> int:
+        """Return the age of the newest record. If its timestamp is in the future, return that of the last write. May block."""
+        newest_ms = self.newest_ms()
+        return now_ms - (newest_ms if newest_ms <= now_ms else self._directory.files.modified_ms(self.path()))
+
     def _read_small(self, suffix: str) -> bytes:
         path = self.path(suffix)
         return self._directory.files.read(path) if self._directory.files.exists(path) else b""

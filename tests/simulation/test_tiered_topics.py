@@ -28,6 +28,13 @@ NEWEST, EARLIEST_LOCAL, LATEST_TIERED, EARLIEST_PENDING = -3, -4, -5, -6
 QUIET_S = 5.0  # Longer than `archive.interval.ms`, and than several checks of the retention.
 
 
+async def put(scene: Scene, *times_ms: int, value: bytes = bytes(100)) -> None:
+    """Write one batch, with a record at each of these times after T0."""
+    data = [{"index": 0, "records": encode_batch([Record(index, T0 + time_ms, None, value) for index, time_ms in enumerate(times_ms)])}]
+    answer = await scene.ask_leader(ApiKey.PRODUCE, {"acks": -1, "timeout": 4500, "topic_data": [{"name": TOPIC, "partition_data": data}]})
+    assert not answer.responses[0].partition_responses[0].error_code
+
+
 @on_stage()
 async def test_list_offsets_knows_both_tiers(scene: Scene) -> None:
     async def special() -> list[int]:
@@ -389,8 +396,7 @@ async def test_segments_of_several_blocks_are_read_from_any_offset(scene: Scene)
     scene.store.set_fault(StoreFault.DOWN)  # So that whole segments are uploaded.
     for offset in range(40):
         scene.written.append((offset, random.Random(offset).randbytes(BLOCK_BYTES // 7)))
-        data = [{"index": 0, "records": encode_batch([Record(0, T0 + offset, None, scene.written[-1][1])])}]
-        await scene.ask_leader(ApiKey.PRODUCE, {"acks": -1, "timeout": 4500, "topic_data": [{"name": TOPIC, "partition_data": data}]})
+        await put(scene, offset, value=scene.written[-1][1])
     scene.store.set_fault(None)
     await scene.until_remote()
     assert max(len(scene.store.objects[key]) for key in scene.keys(".log")) > 2 * BLOCK_BYTES
@@ -420,3 +426,45 @@ async def test_records_that_the_catalog_has_lost_are_an_error_and_nothing_is_del
     assert (await scene.fetch({0: 3}))[0].error_code == ErrorCode.kafka_storage_error
     assert ["names no segment" in problem for problem in scene.cluster.failures] == [True]
     scene.cluster.failures.clear()
+
+
+@on_stage()
+async def test_a_large_remote_batch_is_read_beside_a_later_local_partition(scene: Scene) -> None:
+    await scene.create(partitions=2)
+    await put(scene, 0, value=bytes(800))
+    await scene.until_remote()
+    await scene.configure(local_retention_bytes=-2)
+    await scene.write(1, partition=1)
+    await scene.read()  # This fills the cache.
+    assert [bool(found.records) for found in await scene.fetch({0: 0, 1: 0}, size_bytes=500)] == [True, True]
+    assert [bool(found.records) for found in await scene.fetch({1: 0, 0: 0}, size_bytes=500)] == [True, False]
+
+
+@on_stage()
+async def test_a_timestamp_in_the_future_keeps_no_segment_on_the_disk(scene: Scene) -> None:
+    await scene.create(local_retention_bytes=-2, local_retention_ms=2000, remote_copy_lag_ms=1000)
+    await put(scene, 3_000_000)
+    await scene.write(6)
+    await scene.until_remote()
+
+
+@pytest.mark.parametrize("limit", [{"retention_ms": 3000}, {"retention_bytes": 3 * BATCH_BYTES}], ids=["ms", "bytes"])
+@on_stage()
+async def test_a_lag_of_the_uploads_does_not_outlast_the_retention(scene: Scene, limit: dict[str, int]) -> None:
+    await scene.create(local_retention_bytes=-2, remote_copy_lag_ms=10**9, remote_copy_lag_bytes=10**9, **limit)
+    await scene.write(12)
+    await scene.until(lambda: scene.log().earliest_offset >= 9)
+
+
+@pytest.mark.parametrize("is_tiered", [True, False])
+@on_stage()
+async def test_the_newest_record_is_found_among_those_that_were_not_deleted(scene: Scene, is_tiered: bool) -> None:
+    times_ms = [900, 500, 800, 400, 700, 300, 750, 100, 600, 200, 650, 50, 40, 45]
+    await scene.create(remote_storage_enable=str(is_tiered).lower())
+    for start in range(0, len(times_ms), 2):
+        await put(scene, *times_ms[start : start + 2])
+    if is_tiered:
+        await scene.until_remote()
+    for start in range(len(times_ms) + 1):
+        await scene.delete_records(start)
+        assert await scene.offset(NEWEST) == max(range(start, len(times_ms)), key=times_ms.__getitem__, default=-1)

@@ -12,7 +12,7 @@ from raftlog.core.tiering.retention import PARTS_PER_SLICE
 from raftlog.core.tiering.segments import RemoteName, RemotePartition, RemoteSegment, SegmentState
 from raftlog.core.tiering.status import Stored
 from raftlog.core.tiering.waiting import Waiting
-from raftlog.ids import NO_TIMESTAMP, Offset
+from raftlog.ids import Offset
 from raftlog.storage.extracts import Extract
 from raftlog.storage.log import Log
 
@@ -113,4 +113,4 @@ def is_beyond_local(log: Log, *, now_ms: int) -> bool:
     first, size_bytes_max, ms_max = log.segments.holding(0), log.config.local_bytes_max, log.config.local_ms_max
     if size_bytes_max >= 0 and log.segments.size_bytes - first.size_bytes >= size_bytes_max:
         return True
-    return ms_max >= 0 and (first.size_bytes == 0 or NO_TIMESTAMP < first.newest_ms() < now_ms - ms_max)
+    return ms_max >= 0 and (first.size_bytes == 0 or first.age_ms(now_ms) > ms_max)

@@ -49,9 +49,8 @@ class Uploads:
         later = log.segments.from_offset(start_offset)
         if _is_delayed(
             log.config,
-            newest_ms=later[0].newest_ms() if later[0].size_bytes else 0,
+            age_ms=lambda: later[0].age_ms(now_ms) if later[0].size_bytes else now_ms,
             later_bytes=lambda: sum(each.size_bytes for each in later[1:]),
-            now_ms=now_ms,
         ):
             return None
         if len(later) > 1 and later[1].base_offset <= stable_offset:
@@ -151,10 +150,13 @@ async def _local_producers(log: Log, offset: Offset) -> ProducerStates:
     return producers
 
 
-def _is_delayed(config: TopicConfig, *, newest_ms: int, later_bytes: Callable[[], int], now_ms: int) -> bool:
-    """Return True if `remote.copy.lag.ms` and `.bytes` both keep a segment back. One without a limit does not count. Source: KIP-1241."""
-    lag_ms = config.local_ms_max if config.remote_copy_lag_ms < 0 else config.remote_copy_lag_ms
-    lag_bytes = config.local_bytes_max if config.remote_copy_lag_bytes < 0 else config.remote_copy_lag_bytes
+def _is_delayed(config: TopicConfig, *, age_ms: Callable[[], int], later_bytes: Callable[[], int]) -> bool:
+    """Return True if `remote.copy.lag.ms` and `.bytes` both keep a segment back. One without a limit does not count. Source: KIP-1241.
+
+    Both end with the local retention, because no retention applies to a segment until it is uploaded.
+    """
+    lag_ms = min((limit for limit in (config.remote_copy_lag_ms, config.local_ms_max) if limit >= 0), default=-1)
+    lag_bytes = min((limit for limit in (config.remote_copy_lag_bytes, config.local_bytes_max) if limit >= 0), default=-1)
     if lag_ms == 0 or lag_bytes == 0 or (lag_ms < 0 and lag_bytes < 0):
         return False
-    return not 0 < lag_ms <= now_ms - newest_ms and not 0 < lag_bytes <= later_bytes()
+    return not 0 < lag_ms <= age_ms() and not 0 < lag_bytes <= later_bytes()
