@@ -76,7 +76,7 @@ class Part(NamedTuple):
 class RemotePartition:
     """The remote segments of one partition. Only `add` and `update` change them."""
 
-    __slots__ = ("_finished_by_id", "_offsets_max", "deleted_ends", "finished", "name", "removal_count", "unfinished")
+    __slots__ = ("_end_offset_max", "_finished_by_id", "_offsets_max", "deleted_ends", "finished", "name", "removal_count", "unfinished")
 
     def __init__(self, name: RemoteName) -> None:
         self.name = name
@@ -86,6 +86,7 @@ class RemotePartition:
         self.removal_count = 0  # Grows when a segment leaves `finished`.
         self._finished_by_id: dict[bytes, RemoteSegment] = {}
         self._offsets_max = 0  # No segment has had more offsets.
+        self._end_offset_max: Offset = 0  # No segment has ended later.
 
     def add(self, segment: RemoteSegment, state: SegmentState = SegmentState.COPY_STARTED) -> None:
         """Add a segment, unless it is known."""
@@ -96,6 +97,7 @@ class RemotePartition:
             return
         self._finished_by_id[segment.id] = segment
         self._offsets_max = max(self._offsets_max, segment.end_offset - segment.start_offset)
+        self._end_offset_max = max(self._end_offset_max, segment.end_offset)
         insort(self.finished, segment, key=_START)
 
     def state_of(self, segment_id: bytes) -> SegmentState | None:
@@ -134,6 +136,8 @@ class RemotePartition:
 
         With `is_whole`, all of the segment's later records must be in that log, too. Only such a segment lets a follower begin after it.
         """
+        if offset >= min(self._end_offset_max, end_offset):  # Each look at a partition ends so. After a long segment, a search would see many.
+            return None
         for segment in self.reaching(offset):
             agreed_end = min(segment.agreed_end(epochs, offset), end_offset) if segment.end_offset > offset else offset
             if agreed_end > offset and (agreed_end == segment.end_offset or not is_whole):

@@ -177,3 +177,10 @@ def test_a_segment_is_whole_although_compaction_has_moved_the_start_of_an_epoch(
     remote = holding(segment_of([0] * remote_border + [1] * END, 0, 20))
     for offset in range(20):
         assert remote.part_at(offset, epochs_of([0] * own_border + [1] * END), end_offset=END, is_whole=True).end_offset == 20
+
+
+def test_the_end_of_the_archive_is_found_without_a_search(monkeypatch: pytest.MonkeyPatch) -> None:
+    history = [0] * END
+    remote = holding(segment_of(history, 0, 20), *(segment_of(history, start, start + 1) for start in range(20, 30)))
+    monkeypatch.delattr(RemotePartition, "reaching")
+    assert remote.part_at(30, epochs_of(history), end_offset=END, is_whole=True) is None
