@@ -10,6 +10,7 @@ from unittest import mock
 import pytest
 
 from raftlog.broker.tiering.remote_files import Source
+from raftlog.broker.tiering.tiering import UPLOADING
 from raftlog.core.coordinators.share.records import SharePartition
 from raftlog.core.tiering.objects import BLOCK_BYTES
 from raftlog.errors import ErrorCode, StorageError, StoreError
@@ -468,3 +469,18 @@ async def test_the_newest_record_is_found_among_those_that_were_not_deleted(scen
     for start in range(len(times_ms) + 1):
         await scene.delete_records(start)
         assert await scene.offset(NEWEST) == max(range(start, len(times_ms)), key=times_ms.__getitem__, default=-1)
+
+
+@pytest.mark.parametrize("replicas", [(3, 2), (3,)], ids=["follows", "leaves"])
+@on_stage(3)
+async def test_a_former_leader_forgets_that_its_uploads_have_failed(scene: Scene, replicas: tuple[int, ...]) -> None:
+    await scene.create(2, 3)
+    scene.store.set_fault(StoreFault.DOWN, only=lambda _, key: key.startswith(TOPIC))
+    await scene.write(4)
+    problems = scene.tiering(2).archive.problems
+    await scene.until(lambda: UPLOADING in problems)
+    for _ in range(20):
+        await asyncio.sleep(QUIET_S / 20)
+        assert UPLOADING in problems
+    await scene.move_to(*replicas)
+    await scene.until(lambda: UPLOADING not in problems)

@@ -176,6 +176,7 @@ class Tiering:
                     self._disk_failed(partition, error)
         for partition in self._tiers.keys() - seen:
             del self._tiers[partition]
+        self._forget_problems()
 
     async def _look_at(self, tier: Tier, catalog: Catalog, *, applies_retention: bool) -> None:
         partition, clock = tier.partition, self.archive.clock
@@ -187,12 +188,22 @@ class Tiering:
             return
         if applies_retention and partition.log.config.remote_storage_enable and not partition.log.config.remote_log_copy_disable:
             tier.roll_if_expired(now_ms=clock.trusted_wall_ms())
-        if self.uploads.due_end(tier) is not None:
-            self._begin(UPLOADING, tier, self.uploads.upload_all)
-        if tier.may_trim(catalog, now_ms=clock.trusted_wall_ms()):
-            self._begin(TRIMMING, tier, self._trim)
-        if self.removals.needless(tier, catalog.of(tier.name)) and not self.copies.is_behind(tier):
-            self._begin(REMOVING, tier, self.removals.remove_needless)
+        for kind, is_due, work in (
+            (UPLOADING, self.uploads.due_end(tier) is not None, self.uploads.upload_all),
+            (TRIMMING, tier.may_trim(catalog, now_ms=clock.trusted_wall_ms()), self._trim),
+            (REMOVING, self.removals.needless(tier, catalog.of(tier.name)) and not self.copies.is_behind(tier), self.removals.remove_needless),
+        ):
+            if is_due:
+                self._begin(kind, tier, work)
+            else:
+                tier.retries.pop(kind, None)
+
+    def _forget_problems(self) -> None:
+        """Forget the failures of work that is no longer tried again, as after a change of the leader."""
+        problems = self.archive.problems
+        if own := {work for work in problems if work.startswith((UPLOADING, TRIMMING, REMOVING))}:
+            for work in own - {work for tier in self._tiers.values() for kind in tier.retries for work in (kind, f"{kind} ({tier.name})")}:
+                del problems[work]
 
     async def _trim(self, tier: Tier) -> None:
         """Delete local segments, but not while the archive is out of reach: it may be lost."""
