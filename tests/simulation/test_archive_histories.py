@@ -109,6 +109,36 @@ async def test_the_copy_and_the_partitions_of_the_other_cluster_are_not_restored
         assert "its copy is from before archive.claim=take" in backup.losses[0]
 
 
+@pytest.mark.parametrize("is_refused", [True, False], ids=["older", "incomplete"])
+@on_stage()
+async def test_records_that_an_exchanged_archive_lacks_stay_on_the_disk_and_are_uploaded_again(scene: Scene, is_refused: bool) -> None:
+    await scene.create(local_retention_bytes=-2)
+    await scene.write(3)
+    await scene.until_uploaded()
+    older = dict(scene.store.objects)
+    await scene.write(7)
+    await asyncio.sleep(SETTLED_S)
+    scene.store.objects = older if is_refused else {key: each for key, each in scene.store.objects.items() if key in older or TOPIC not in key}
+    await scene.configure(local_retention_bytes=0)
+    await asyncio.sleep(SETTLED_S)
+    assert scene.log().log_start_offset <= 3 and any("archive.claim=take" in each for each in scene.tiering().archive.problems.values())
+    await take(scene)
+    await scene.until_remote()
+    backup = await backup_of(scene)
+    assert (records_of(backup), backup.losses, scene.tiering().archive.problems) == (scene.written, [], {}) and await scene.read() == scene.written
+
+
+@pytest.mark.parametrize("delay_s", [0, 0.3])
+@on_stage(3)
+async def test_a_clean_stop_of_all_nodes_logs_no_error(scene: Scene, delay_s: float) -> None:
+    await scene.create()
+    await scene.write(1)
+    await asyncio.sleep(SETTLED_S + delay_s)
+    scene.store.set_fault(StoreFault.DOWN)
+    await asyncio.gather(*map(scene.cluster.stop, scene.cluster.node_ids))
+    assert not scene.cluster.failures
+
+
 @on_stage()
 async def test_a_restored_cluster_does_not_rely_on_the_copy_of_the_former_one(scene: Scene) -> None:
     await scene.create(**PLAIN)

@@ -13,11 +13,11 @@ from raftlog.broker.tiering.pace import Pace
 from raftlog.config.node import Settings
 from raftlog.core.replication.follower import backoff_ms
 from raftlog.core.replication.throttle import Throttle
-from raftlog.core.tiering.objects import INDEXES, LOG, MANIFEST, encode_objects
-from raftlog.core.tiering.segments import RemoteName
+from raftlog.core.tiering.objects import INDEXES, LOG, MANIFEST, encode_objects, key_of
+from raftlog.core.tiering.segments import RemoteName, RemoteSegment
 from raftlog.core.tiering.status import Traffic
 from raftlog.environment import Buffer, Environment, ObjectStore
-from raftlog.errors import CorruptMessage, StoreError
+from raftlog.errors import CorruptMessage, ObjectMissing, StoreError
 from raftlog.storage.extracts import Extract
 
 PARTITIONS_PER_SLICE: Final = 50
@@ -40,6 +40,7 @@ class Archive:
         self.topic = topic
         self.copies, self.fetches, self.deletes = Traffic(), Traffic(), Traffic()
         self.problems: dict[str, str] = {}
+        self.is_leaving = False  # This broker's stop has begun. Others may stop, too, so failures are no errors.
         self.is_stopping = False  # Records do not wait for the interval any more.
         self.pause = Pace(self.clock, lambda: self.is_stopping).pause
         self._copy_throttle = Throttle(settings.remote_log_manager_copy_max_bytes_per_second, now_ms=self.clock.monotonic_ms())
@@ -72,7 +73,7 @@ class Archive:
         if work not in self.problems:
             if len(self.problems) == PROBLEMS_MAX:
                 return
-            logger.error("%s failed, and is tried again: %s", work, error)
+            logger.log(logging.INFO if self.is_leaving else logging.ERROR, "%s failed, and is tried again: %s", work, error)
         self.problems[work] = str(error)
 
     def succeeded(self, work: str) -> None:
@@ -107,6 +108,15 @@ class Archive:
         await self.store.put(key, content)
         await self.claim.confirm()  # As in `put_segment`.
         await self._require_size(key, len(content))
+
+    async def has_segment(self, name: RemoteName, segment: RemoteSegment) -> bool:
+        """Return True if the store shows all objects of a segment. Raises StoreError."""
+        try:
+            log_bytes, *_ = [await self.store.size(key_of(name, segment) + suffix) for suffix in (LOG, INDEXES, MANIFEST)]
+        except ObjectMissing:
+            await self.claim.require_archive()
+            return False
+        return log_bytes == segment.size_bytes
 
     async def _require_size(self, key: str, size_bytes: int) -> None:
         if (stored_bytes := await self.store.size(key)) != size_bytes:

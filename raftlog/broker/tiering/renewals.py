@@ -16,7 +16,7 @@ from raftlog.broker.cluster.controller_channel import ControllerRequests
 from raftlog.broker.cluster.metadata import MetadataFollower
 from raftlog.broker.tiering.archive import Archive
 from raftlog.broker.tiering.claim import WAIT_PERIODS, Refused
-from raftlog.broker.tiering.removals import Removals, some_segments
+from raftlog.broker.tiering.removals import SEGMENTS_PER_STEP, Removals, some_segments
 from raftlog.config.archive import CLAIM_SETTING
 from raftlog.config.node import Settings
 from raftlog.core.controller.config_changes import Operation
@@ -25,8 +25,8 @@ from raftlog.core.metadata.image import MetadataImage
 from raftlog.core.metadata.records import RESOURCE_BROKER
 from raftlog.core.tiering import takes
 from raftlog.core.tiering.envelope import pack
-from raftlog.core.tiering.objects import topic_of
-from raftlog.core.tiering.owners import ALL_BROKERS, MISSING, NEW, TAKE, Link, Token, generation_of, has_claimed, link_key, tokens_of
+from raftlog.core.tiering.objects import INDEXES, LOG, MANIFEST, key_of, topic_of
+from raftlog.core.tiering.owners import ALL_BROKERS, MISSING, NEW, NOT_FOUND, TAKE, Link, Token, generation_of, has_claimed, link_key, tokens_of
 from raftlog.core.tiering.takes import Take, take_key
 from raftlog.errors import ApiError, RequestTimedOut, StoreError, error_for
 from raftlog.ids import BrokerEpoch, TopicId
@@ -111,7 +111,9 @@ class Renewals:
         owner = await claim.own_link(must_be_witnessed=False)
         if not claim.is_witnessed(owner) and (left_ms := self._wait_left_ms(owner)) > 0:
             return left_ms
-        if request and owner.period_ms:
+        if request == TAKE and owner.period_ms:
+            await self._forget_missing()
+        elif request and owner.period_ms:
             logger.warning("%s=%s is removed without an effect: this cluster has its archive", CLAIM_SETTING, request)
         obsolete = [token.config_name for token in tokens if token[:2] < (owner.generation, owner.number - 1)]
         period = period_ms(archive.settings)
@@ -133,6 +135,7 @@ class Renewals:
     async def _take(self, owner: Link, *, generation: int) -> None:
         """Tell later restores which segments are this cluster's, and try to add the link after `owner`."""
         archive, store = self._archive, self._archive.store
+        await self._forget_missing()
         token = await self._commit(generation, owner.number + 1, ())
         ids: dict[TopicId, list[bytes]] = {topic_id: [] for topic_id in self._metadata.image.topic_names}
         for remote in list((await archive.topic.sync()).partitions.values()):
@@ -145,6 +148,31 @@ class Renewals:
         if await store.size(take_key(token)) != len(content):
             raise StoreError(f"the archive has only a part of {take_key(token)}")
         await self._add(token, former_ids=owner.former_ids, taken=(*owner.takes, token), period_ms=0)
+
+    async def _forget_missing(self) -> None:
+        """Take the segments that the store lacks out of the catalog, so that leaders upload the records that they still have."""
+        archive = self._archive
+        known = [(remote.name, list(remote.finished)) for remote in (await archive.topic.sync()).partitions.values()]
+        sizes = {}
+        async for stored in archive.store.list(""):
+            sizes[stored.key] = stored.size_bytes
+            if len(sizes) % SEGMENTS_PER_STEP == 0:
+                await asyncio.sleep(0)
+        if link_key(0) not in sizes:
+            raise archive.claim.refused(NOT_FOUND)
+        for name, segments in known:
+            for start in range(0, len(segments), SEGMENTS_PER_STEP):
+                missing = []
+                for segment in segments[start : start + SEGMENTS_PER_STEP]:
+                    key = key_of(name, segment)
+                    is_listed = sizes.get(key + LOG) == segment.size_bytes and key + INDEXES in sizes and key + MANIFEST in sizes
+                    if not is_listed and not await archive.has_segment(name, segment):
+                        missing.append(segment)
+                if missing:
+                    offsets = missing[0].start_offset, missing[-1].end_offset - 1
+                    logger.warning("the archive lacks records of %s between the offsets %d and %d: those on no disk are lost", name, *offsets)
+                    await self._removals.forget(name, missing)
+                await asyncio.sleep(0)
 
     async def _add(self, token: Token, *, former_ids: tuple[str, ...], taken: tuple[Token, ...], period_ms: int) -> None:
         """Try to add a link. The next look at the store shows who has won."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
+from itertools import takewhile
 
 from raftlog.broker.replication.partition import Partition
 from raftlog.core.replication.leader import LeaderState
@@ -100,6 +101,12 @@ class Tier:
         ):
             return False
         return log.segments.bases[1] <= min(self.copied_end, log.flusher.recovery_point) and is_beyond_local(log, now_ms=now_ms)
+
+    def holders_of_oldest(self, catalog: Catalog) -> list[RemoteSegment]:
+        """Return the remote segments with the records of the first local one, which `may_trim` allows to go."""
+        log = self.partition.log
+        parts = catalog.of(self.name).parts_from(log.log_start_offset, log.epochs, end_offset=self.partition.high_watermark, is_whole=True)
+        return [part.segment for part in takewhile(lambda part: part.start_offset < log.segments.bases[1], parts)]
 
     def roll_if_expired(self, *, now_ms: int) -> None:
         """Close the only segment if the local retention would delete it, so that it is uploaded. Raises KafkaStorageError."""

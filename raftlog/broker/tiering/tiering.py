@@ -7,7 +7,7 @@ that hangs holds up nothing else.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Generator
+from collections.abc import Awaitable, Callable, Collection, Generator, Iterable
 from contextlib import suppress
 from typing import Final
 
@@ -35,6 +35,9 @@ from raftlog.broker.tiering.tier import Tier, remote_name
 from raftlog.broker.tiering.uploads import Uploads
 from raftlog.config.node import Settings
 from raftlog.core.tiering.catalog import Catalog
+from raftlog.core.tiering.objects import key_of
+from raftlog.core.tiering.owners import RUN_TAKE
+from raftlog.core.tiering.segments import RemoteName, RemoteSegment
 from raftlog.core.tiering.status import Status
 from raftlog.environment import Environment
 from raftlog.errors import CorruptMessage, KafkaStorageError, StorageError, StoreError
@@ -113,6 +116,7 @@ class Tiering:
 
     async def finish(self) -> None:
         """Before a clean stop, upload what is waiting. This takes two seconds at most."""
+        self.archive.is_leaving = True
         if not self.archive.claim.generation:  # It has never been allowed to write.
             return
         self.archive.is_stopping = True
@@ -210,9 +214,18 @@ class Tiering:
         archive = self.archive
         await (archive.claim.require_archive() if archive.settings.archive_read_only else archive.claim.confirm())
         await archive.topic.sync()  # If this is a new archive, the catalog must not have the segments of the lost one.
+        checked = None
         while self._is_hosted(tier.partition) and tier.may_trim(archive.topic.catalog, now_ms=archive.clock.trusted_wall_ms()):
-            if not await tier.partition.log.drop_oldest():
+            if (holders := tier.holders_of_oldest(archive.topic.catalog)) != checked:
+                await self._require_all(tier.name, checked := holders)
+            elif not await tier.partition.log.drop_oldest():
                 return
+
+    async def _require_all(self, name: RemoteName, segments: Iterable[RemoteSegment]) -> None:
+        """The catalog is not enough: the archive may have been replaced by an older or incomplete copy. Raises StoreError."""
+        for segment in segments:
+            if not await self.archive.has_segment(name, segment):
+                raise StoreError(f"the archive lacks objects of {key_of(name, segment)}. Put them back, or {RUN_TAKE} to upload the records again")
 
     def _is_hosted(self, partition: Partition) -> bool:
         return self._replicas.partitions_of(partition.topic_id).get(partition.name.partition) is partition

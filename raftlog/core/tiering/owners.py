@@ -25,7 +25,7 @@ ALL_BROKERS: Final = (RESOURCE_BROKER, "")
 NEW: Final = "new"  # The values of `archive.claim`.
 TAKE: Final = "take"
 
-_RUN_TAKE: Final = "run `raftlog configs set broker default archive.claim=take`"
+RUN_TAKE: Final = "run `raftlog configs set broker default archive.claim=take`"
 NOT_FOUND: Final = "is missing or empty. Mount its drive, or check archive.url"
 MISSING: Final = NOT_FOUND + ". If it is lost for good, run `raftlog configs set broker default archive.claim=new`"
 UNCLAIMED: Final = f"is not claimed yet. If this lasts, see the log of the broker that leads {REMOTE_METADATA_TOPIC}-0"
@@ -110,5 +110,5 @@ def refusal(owner: Link | None, tokens: Collection[Token], cluster_id: str) -> s
     if owner.token in tokens:
         return None
     if tokens and owner.token[:2] < min(tokens)[:2]:
-        return f"is older than the one that this cluster has used. Connect the right one, or if that is lost, {_RUN_TAKE}"
-    return f"is used by a copy of this cluster's directories. Stop one of the two clusters. If the other one is gone for good, {_RUN_TAKE}"
+        return f"is older than the one that this cluster has used. Connect the right one, or if that is lost, {RUN_TAKE}"
+    return f"is used by a copy of this cluster's directories. Stop one of the two clusters. If the other one is gone for good, {RUN_TAKE}"
