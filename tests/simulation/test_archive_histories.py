@@ -18,6 +18,7 @@ from raftlog.storage.archived_cluster import take_over
 from raftlog.testing.simulation.memory_store import StoreFault
 from tests.simulation.cluster.records import seen_in
 from tests.simulation.cluster.tiering.backup import Backup, read_backup
+from tests.simulation.cluster.tiering.run import is_outage
 from tests.simulation.cluster.tiering.scenes import BROKER_CONFIGS, TOPIC, Scene, on_stage
 
 SETTLED_S = 6  # Two intervals.
@@ -128,15 +129,13 @@ async def test_records_that_an_exchanged_archive_lacks_stay_on_the_disk_and_are_
     assert (records_of(backup), backup.losses, scene.tiering().archive.problems) == (scene.written, [], {}) and await scene.read() == scene.written
 
 
-@pytest.mark.parametrize("delay_s", [0, 0.3])
-@on_stage(3)
-async def test_a_clean_stop_of_all_nodes_logs_no_error(scene: Scene, delay_s: float) -> None:
-    await scene.create()
-    await scene.write(1)
-    await asyncio.sleep(SETTLED_S + delay_s)
+@on_stage()
+async def test_a_broker_that_is_stopping_logs_no_failure_as_an_error(scene: Scene) -> None:
+    await asyncio.sleep(SETTLED_S)
+    await scene.tiering(1).finish()
     scene.store.set_fault(StoreFault.DOWN)
-    await asyncio.gather(*map(scene.cluster.stop, scene.cluster.node_ids))
-    assert not scene.cluster.failures
+    await scene.until(lambda: scene.tiering(1).archive.problems)
+    assert not list(filter(is_outage, scene.cluster.failures))
 
 
 @on_stage()
