@@ -32,6 +32,7 @@ from raftlog.environment import ObjectStore
 from raftlog.errors import RaftlogError
 from raftlog.ids import REMOTE_METADATA_TOPIC
 from raftlog.quorum.disk.snapshots import write_bootstrap_checkpoint
+from raftlog.restore.expiry import ExpiredTopic, expired_text, expired_topics, expiry_notices, keeping_all
 from raftlog.restore.logs import system_environment, write_logs
 from raftlog.restore.metadata import NewTopic, Numbers, first_records, notices_of, numbers_after, place
 from raftlog.restore.plan import Plan, make_plan
@@ -56,12 +57,13 @@ LOOK_MS: Final = 1000  # Between two looks at the claim.
 
 @dataclass(frozen=True, kw_only=True)
 class Restore:
-    """The result. A dry run has no `cluster_id` and no commands."""
+    """The result. A dry run has no `cluster_id` and no commands, and says if a restore `needs_choice` about expired records."""
 
     findings: Findings
     cluster_id: str | None
     start_commands: list[str]
     is_secure: bool
+    needs_choice: bool
 
 
 def restore_cluster(options: RestoreOptions, *, on_progress: OnProgress = lambda _: None) -> Restore:
@@ -113,16 +115,33 @@ class _Restorer:
         surveyor = Surveyor(store, self._folder, selection, settings, node_count=self._node_count, keeps_all=keeps_all, on_progress=self._on_progress)
         remote_metadata = own_topic(REMOTE_METADATA_TOPIC, uuid.uuid4(), settings, node_count=self._node_count)
         survey, plan = self._look(surveyor, remote_metadata, owner.generation + 1)
+        now_ms = self._environment.clock.wall_ms()  # Both looks use it, so that nothing else expires after the takeover.
+        expired = expired_topics(survey, now_ms=now_ms)
+        needs_choice = self._check_expired(expired)
         cluster_id, link = found_cluster_id(Path(nodes[0].metadata_directory)) if nodes else None, None
         if cluster_id is not None and not options.read_only:
             link = self._take_over(cluster_id, owner)
             survey, plan = self._look(surveyor, remote_metadata, link.generation)
+            expired = expired_topics(survey, now_ms=now_ms)
+        if options.keep_expired:
+            survey.chosen.topics.update({each.topic: keeping_all(survey.chosen.topics[each.topic], survey) for each in expired})
         image = survey.state.image if access is None else access.image(survey.state)
         if cluster_id is not None:
             self._write(nodes, survey, plan, image, remote_metadata, cluster_id=cluster_id, link=link, generation=owner.generation + 1)
         notices = [*self._access_notices(state, access), *notices_of(image, list(survey.chosen.topics.values()), self._node_count)]
-        findings = findings_of(survey, plan, survey.state.image, notices)
-        return Restore(findings=findings, cluster_id=cluster_id, start_commands=commands, is_secure=access is not None)
+        notices += expiry_notices(survey, expired, keeps=options.keep_expired, read_only=options.read_only, now_ms=now_ms)
+        findings = findings_of(survey, plan, survey.state.image, notices, expired)
+        return Restore(findings=findings, cluster_id=cluster_id, start_commands=commands, is_secure=access is not None, needs_choice=needs_choice)
+
+    def _check_expired(self, expired: list[ExpiredTopic]) -> bool:
+        """Raise ClientError if the options must say what becomes of expired records, and do not. A dry run returns True instead."""
+        options, urgent = self._options, [each for each in expired if each.needs_choice]
+        if not urgent or options.keep_expired or options.drop_expired or options.read_only:
+            return False
+        if options.dry_run:
+            return True
+        advice = "Add --keep-expired, which sets retention.ms=-1 for such topics, or --drop-expired"
+        raise ClientError(f"{expired_text(urgent)}. The new cluster would delete them, also from the archive. {advice}")
 
     def _access(self, state: State) -> Access | None:
         options = self._options

@@ -54,6 +54,8 @@ class RestoreOptions:
     deleted: Sequence[str] = ()
     read_only: bool = False
     accept_loss: bool = False
+    keep_expired: bool = False  # Topics whose records have passed their retention since the loss get retention.ms=-1.
+    drop_expired: bool = False  # The new cluster may delete such records, however many they are.
     dry_run: bool = False
     yes: bool = False  # Take the archive even from a running cluster.
 
@@ -64,6 +66,8 @@ class RestoreOptions:
             raise InvalidArgument(f"a cluster needs at least one node, not {self.nodes}")
         if self.insecure and (self.secure or self.security is not None):
             raise InvalidArgument("--insecure excludes --secure and --security")
+        if self.keep_expired and self.drop_expired:
+            raise InvalidArgument("--keep-expired excludes --drop-expired")
         if self.voters is not None and (self.nodes, self.host, self.advertise) != (None, None, None):
             raise InvalidArgument("--voters names the nodes and their machines, so it excludes --nodes, --host and --advertise")
         if self.voters is not None and len(self.node_ids) != len(self.voters.split(",")):

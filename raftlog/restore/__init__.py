@@ -6,4 +6,5 @@ partitions.py    where each partition begins and ends     plan.py          the l
 groups.py        PURE fresh logs for groups               transactions.py  PURE ends open transactions, and finds the torn ones
 schemas.py       PURE skips schema ids                    metadata.py      PURE the first metadata: replicas, leader epochs, producer ids
 logs.py          writes the logs                          report.py        PURE what the user is told
+expiry.py        PURE finds the records that have passed their retention since the loss
 """

@@ -19,6 +19,8 @@ from raftlog.restore.segments import Lineage
 from raftlog.storage.archived_copies import read_batches
 from raftlog.storage.loading import end_marker
 
+AGES_MAX: Final = 256  # Beyond that, every second one is dropped.
+
 _LENGTH: Final = struct.Struct(">I")
 
 
@@ -30,6 +32,7 @@ class Download:
     path: Path
     first_offset: Offset  # Where the local log must begin.
     producers: ProducerStates
+    ages: list[tuple[Offset, int]]  # Evenly spread ends of batches, each with the newest timestamp before it.
 
     def __iter__(self) -> Iterator[bytes]:
         with self.path.open("rb") as file:
@@ -52,6 +55,7 @@ class Downloads:
         path = self._folder / f"{name.topic_id.hex}-{name.partition}"
         producers = ProducerStates() if after is None else after.producers()
         first_offset = start_offset = head.start_offset if after is None else after.last.end_offset
+        ages, stride, count, newest_ms = list[tuple[Offset, int]](), 1, 0, -1
         with path.open("wb") as file:
             async for part in read_batches(self._store, name, head):
                 batches = []
@@ -60,11 +64,16 @@ class Downloads:
                         if verify(batch).end_offset > start_offset:
                             first_offset = min(first_offset, header.base_offset)
                             batches.append(batch)
+                            count, newest_ms = count + 1, max(newest_ms, header.max_timestamp_ms)
+                            if count % stride == 0:
+                                ages.append((header.end_offset, newest_ms))
+                                if len(ages) == AGES_MAX:
+                                    ages, stride = ages[1::2], 2 * stride
                             if header.is_transactional:
                                 producers.update(header, base_offset=header.base_offset, now_ms=0, marker=end_marker(header, batch))
                 except (CorruptMessage, UnsupportedForMessageFormat) as error:
                     raise ObjectDamaged(f"the copy of {name} has a damaged batch: {error}") from None
                 if is_kept and batches:
                     file.writelines((_LENGTH.pack(sum(map(len, batches))), *batches))
-        self._done[name] = request, Download(head, path, first_offset, producers)
+        self._done[name] = request, Download(head, path, first_offset, producers, [*ages, (head.end_offset, newest_ms)] if count else [])
         return self._done[name][1]

@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from typing import Final
 
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.ids import INTERNAL_TOPICS, Offset, TopicName, format_uuid
+from raftlog.restore.expiry import ExpiredTopic
 from raftlog.restore.groups import MovedGroup
+from raftlog.restore.partitions import RestoredPartition
 from raftlog.restore.plan import Plan
 from raftlog.restore.survey import Survey
 from raftlog.restore.transactions import TornTransactions
-from raftlog.text.display import counted, iso_time
+from raftlog.text.display import counted, duration_text, iso_time
+
+BEHIND_MS_MIN: Final = 60_000  # Records that have waited for this time and for two intervals are overdue.
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -49,6 +54,7 @@ class Findings:
     counts: dict[str, int]
     partitions: list[PartitionReport]
     deleted_topics: list[RestorableTopic]
+    expired_topics: list[ExpiredTopic]
     moved_groups: list[MovedGroup]
     torn_transactions: list[TornTransactions]
     unused_segments: list[str]  # Their keys, without a suffix. The new cluster neither reads nor deletes them.
@@ -56,7 +62,7 @@ class Findings:
     notices: list[str]
 
 
-def findings_of(survey: Survey, plan: Plan, image: MetadataImage, notices: Sequence[str]) -> Findings:
+def findings_of(survey: Survey, plan: Plan, image: MetadataImage, notices: Sequence[str], expired: Sequence[ExpiredTopic] = ()) -> Findings:
     """`image` has the users, ACLs and quotas of the new cluster."""
     own = [each for each in survey.all() if each.name.topic not in INTERNAL_TOPICS]
     head, restored_ids = survey.state.head, {topic.topic_id for topic in survey.chosen.topics.values()}
@@ -67,6 +73,7 @@ def findings_of(survey: Survey, plan: Plan, image: MetadataImage, notices: Seque
     if (unknown := [name for name, time_ms in times_ms.items() if not time_ms]) and (known_ms := min(filter(None, times_ms.values()), default=0)):
         some = f"{counted(len(unknown), 'partition')}, such as {unknown[0]}"
         notices.append(f"the archive does not tell how recent it is for {some}. The others are complete until {iso_time(known_ms)}")
+    notices += _overdue(own, wait_ms_max=max(BEHIND_MS_MIN, 2 * survey.former.archive_interval_ms))
     if unused := [key for each in own for key in each.unused_keys]:
         some = f"{counted(len(unused), 'segment')}, such as {unused[0]}"
         notices.append(f"the new cluster neither reads nor deletes {some}: incomplete, or no part of a restored log. --json lists all")
@@ -104,9 +111,23 @@ def findings_of(survey: Survey, plan: Plan, image: MetadataImage, notices: Seque
             for note in survey.deleted
             if note.topic.topic_id not in restored_ids
         ],
+        expired_topics=list(expired),
         moved_groups=plan.groups.moved_groups,
         torn_transactions=plan.torn,
         unused_segments=unused,
         losses=survey.losses,
         notices=notices,
     )
+
+
+def _overdue(partitions: Sequence[RestoredPartition], *, wait_ms_max: int) -> Iterator[str]:
+    """Name the partitions that lack more than the last moments before the loss."""
+    lacking = [(each, each.position.written_ms - each.complete_ms) for each in partitions if each.position is not None and each.lost_count]
+    if never := [each for each, _ in lacking if each.source == "empty" and not each.complete_ms]:
+        some = f"{counted(len(never), 'partition')}, such as {never[0].name}"
+        yield f"the archive has none of the records that the brokers reported for {some}. See the column `lost`"
+    if late := [(each, waited_ms) for each, waited_ms in lacking if each.complete_ms and waited_ms > wait_ms_max]:
+        worst, waited_ms = max(late, key=lambda pair: pair[1])
+        lacks = f"{worst.name} lacks {counted(worst.lost_count or 0, 'offset')} of the last {duration_text(waited_ms / 1000)}"
+        causes = "Uploads failed, or waited for an open transaction or for remote.copy.lag.ms"
+        yield f"the archive of {counted(len(late), 'partition')} had stopped long before the loss: {lacks}. {causes}"

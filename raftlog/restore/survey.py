@@ -32,16 +32,20 @@ PARTITIONS_AT_ONCE: Final = 12  # Each may hold some MiB of its copy.
 OBJECTS_PER_REPORT: Final = 1000
 REPORTS_MAX: Final = 500  # Of one step.
 FORMER_SETTINGS: Final = (  # They count as the lost cluster had them.
-    *("archive.exclude.topics", "archive.schemas.topics"),
-    *("log.cleanup.policy", "log.retention.ms", "log.retention.bytes"),
+    *("archive.exclude.topics", "archive.schemas.topics", "archive.interval.ms"),
+    *("log.cleanup.policy", "log.retention.ms", "log.retention.minutes", "log.retention.hours", "log.retention.bytes"),
 )
+NEW_SETTINGS: Final = ("log.cleanup.policy", "log.retention.ms", "log.local.retention.ms", "archive.deleted.topics.retention.ms")
 
 _Item = TypeVar("_Item")
 
 
 @dataclass(frozen=True, slots=True)
 class Survey:
-    """What a restore brings back. `schemas` are the topics of schema registries. `outdated` has the losses that concern all partitions."""
+    """What a restore brings back. `schemas` are the topics of schema registries. `outdated` has the losses that concern all partitions.
+
+    `former` has the FORMER_SETTINGS of the lost cluster. `settings` are those of the new one, with the dynamic values of NEW_SETTINGS.
+    """
 
     state: State
     chosen: Chosen
@@ -50,6 +54,8 @@ class Survey:
     deleted: Sequence[DeletedTopic]
     notices: list[str]
     outdated: list[str]
+    former: Settings
+    settings: Settings
 
     def all(self) -> list[RestoredPartition]:
         return [partition for partitions in self.partitions.values() for partition in partitions]
@@ -142,7 +148,9 @@ class Surveyor:
                 chosen.notices.append(f"{topic.name} gets {TIERED}=true, because the archive has its records only as tiered segments")
             if topic.name in schemas and partitions[topic.name][0].lineage is not None:
                 chosen.notices.append(f"{topic.name} is tiered, so its schemas are not read: a registry may give out the last schema ids again")
-        return Survey(state, chosen, partitions, schemas, deleted, [*notices, *chosen.notices], outdated)
+        dynamic = state.image.configs.get(ALL_BROKERS, EMPTY)
+        settings = replace(self._settings, **{KEYS[name].field: _former_value(state, name) for name in NEW_SETTINGS if name in dynamic})
+        return Survey(state, chosen, partitions, schemas, deleted, [*notices, *chosen.notices], outdated, former, settings)
 
     async def _list(self) -> dict[RemoteName, dict[tuple[copies.Stamp, str], int]]:
         """List the whole archive. Return the objects of the copies."""

@@ -18,7 +18,7 @@ SAMPLE = Path(__file__).with_name("archive-1")
 def test_the_bucket_is_restored(tmp_path: Path) -> None:
     archive, new = shutil.copytree(SAMPLE / "bucket", tmp_path / "bucket"), tmp_path / "new"
     findings = restore_cluster(
-        RestoreOptions(archive=str(archive), directory=new, nodes=1, base_port=free_ports(3)[0], deleted=["gone"], yes=True)
+        RestoreOptions(archive=str(archive), directory=new, nodes=1, base_port=free_ports(3)[0], deleted=["gone"], keep_expired=True, yes=True)
     ).findings
     found = {each.topic: (each.source, each.start, each.end) for each in findings.partitions}
     assert found == {"_schemas": ("copy", 0, 1), "gone": ("copy", 0, 3), "orders": ("tiered", 1, 6), "prices": ("copy", 0, 3)}

@@ -7,29 +7,37 @@ from pathlib import Path
 from unittest import mock
 from uuid import UUID
 
+import pytest
+
 from raftlog.broker.tiering import copy as copying
 from raftlog.core.tiering.copies import COPIES
 from raftlog.core.tiering.progress import PROGRESS
 from raftlog.ids import GROUP_METADATA_TOPIC, REMOTE_METADATA_TOPIC
-from raftlog.protocol.batches import decode_records
+from raftlog.protocol.batches import Record, decode_records, encode_batch
 from raftlog.protocol.messages import ApiKey
+from raftlog.restore.expiry import expired_topics, expiry_notices, keeping_all
 from raftlog.restore.groups import MovedGroup
 from raftlog.restore.metadata import NewTopic
 from raftlog.restore.plan import Plan, make_plan
 from raftlog.restore.report import Findings, findings_of
-from raftlog.restore.survey import Surveyor
+from raftlog.restore.survey import Survey, Surveyor
 from raftlog.restore.topics import Selection
 from raftlog.testing.simulation.memory_store import StoreFault
 from tests.simulation.cluster.groups import commit_offsets
-from tests.simulation.cluster.tiering.scenes import BATCH_BYTES, TOPIC, Scene, on_stage
+from tests.simulation.cluster.tiering.scenes import BATCH_BYTES, BROKER_CONFIGS, T0, TOPIC, Scene, on_stage
 from tests.simulation.test_archived_copies import INTERVAL_S, PLAIN, SCHEMAS, newest, put
 
 WRITES = ("put", "create")
+HOUR_MS, DAY_MS = 3_600_000, 86_400_000
+
+
+async def surveyed(scene: Scene, folder: Path, *deleted: str) -> Survey:
+    settings, selection = scene.cluster.nodes[1].settings, Selection(deleted=deleted)
+    return await Surveyor(scene.store.client(), folder, selection, settings, node_count=1, keeps_all=True, on_progress=lambda _: None).survey()
 
 
 async def planned(scene: Scene, folder: Path, *, generation: int = 2) -> tuple[Plan, Findings]:
-    settings = scene.cluster.nodes[1].settings
-    survey = await Surveyor(scene.store.client(), folder, Selection(), settings, node_count=1, keeps_all=True, on_progress=lambda _: None).survey()
+    survey = await surveyed(scene, folder)
     plan = make_plan(survey, NewTopic(REMOTE_METADATA_TOPIC, UUID(int=99), (1,), {}), generation=generation, now_ms=0)
     return plan, findings_of(survey, plan, survey.state.image, [])
 
@@ -119,3 +127,66 @@ async def test_partitions_without_a_time_are_named(scene: Scene, tmp_path: Path)
         del scene.store.objects[key]
     _, findings = await planned(scene, tmp_path)
     assert findings.complete_ms is None and "1 partition, such as events-1. The others are complete until 20" in findings.notices[0]
+
+
+async def write_aged(scene: Scene, *ages_ms: int) -> None:
+    """Write one record of each age. In a tiered topic, each fills a segment."""
+    for age_ms in ages_ms:
+        topics = [{"name": TOPIC, "partition_data": [{"index": 0, "records": encode_batch([Record(0, T0 - age_ms, None, bytes(800))])}]}]
+        await scene.ask_leader(ApiKey.PRODUCE, {"acks": -1, "timeout": 4500, "topic_data": topics})
+        await asyncio.sleep(0.5)
+    await asyncio.sleep(2 * INTERVAL_S)
+
+
+def expired(survey: Survey, after_ms: int) -> list[tuple[int, int, bool]]:
+    return [(each.expired, each.total, each.needs_choice) for each in expired_topics(survey, now_ms=T0 + after_ms)]
+
+
+@pytest.mark.parametrize(
+    "configs",
+    [{"local_retention_bytes": -2}, {"local_retention_bytes": -2, "remote_storage_enable": "false", "segment_bytes": 2**20}],
+    ids=["tiered", "copy"],
+)
+@on_stage()
+async def test_a_late_restore_needs_a_choice_and_a_prompt_one_does_not(scene: Scene, tmp_path: Path, configs: dict[str, object]) -> None:
+    await scene.create(**configs)
+    await write_aged(scene, 8 * DAY_MS, 7 * DAY_MS - HOUR_MS // 2, DAY_MS, 0)  # The first one had expired before the loss.
+    survey = await surveyed(scene, tmp_path)
+    assert expired(survey, 60_000) == []
+    assert expired(survey, HOUR_MS) == [(1, 3, False)]
+    assert expired(survey, 2 * HOUR_MS) == [(1, 3, True)]
+    assert expired(survey, 8 * DAY_MS) == [(3, 3, True)]
+    kept = keeping_all(survey.chosen.topics[TOPIC], survey).configs
+    assert (kept["retention.ms"], kept.get("local.retention.ms")) == ("-1", None if "remote_storage_enable" in configs else str(7 * DAY_MS))
+    await scene.configure(BROKER_CONFIGS, "", log_retention_ms=30 * DAY_MS)
+    await asyncio.sleep(INTERVAL_S)
+    assert expired(await surveyed(scene, tmp_path), 8 * DAY_MS) == []
+
+
+@on_stage()
+async def test_a_short_retention_needs_a_choice_only_for_a_deleted_topic(scene: Scene, tmp_path: Path) -> None:
+    await scene.create(retention_ms=HOUR_MS)
+    await write_aged(scene, 0)
+    assert expired(await surveyed(scene, tmp_path), DAY_MS) == [(1, 1, False)]
+    await scene.ask_anyone(ApiKey.DELETE_TOPICS, {"topics": [{"name": TOPIC}], "timeout": 9000})
+    await asyncio.sleep(INTERVAL_S)
+    assert expired(await surveyed(scene, tmp_path, TOPIC), DAY_MS) == [(1, 1, True)]
+    survey = await surveyed(scene, tmp_path)
+    notices = [list(expiry_notices(survey, [], keeps=False, read_only=False, now_ms=T0 + days * DAY_MS)) for days in (6, 8)]
+    assert not notices[0] and f"has ended for {TOPIC}" in notices[1][0]
+
+
+@on_stage()
+async def test_a_partition_whose_uploads_stopped_long_before_the_loss_is_named(scene: Scene, tmp_path: Path) -> None:
+    await asyncio.sleep(INTERVAL_S)
+    scene.store.set_fault(StoreFault.DOWN, only=lambda method, key: method in WRITES and key.startswith(TOPIC))
+    await scene.create()
+    await scene.write(2)
+    await asyncio.sleep(INTERVAL_S)
+    assert not (await planned(scene, tmp_path))[1].notices
+    await asyncio.sleep(62)
+    assert "stopped long before the loss: events-0 lacks 2 offsets of the last 1m" in (await planned(scene, tmp_path))[1].notices[0]
+    await scene.cluster.stop(1)
+    await scene.start(1)
+    await asyncio.sleep(3 * INTERVAL_S)
+    assert "none of the records that the brokers reported for 1 partition, such as events-0" in (await planned(scene, tmp_path))[1].notices[0]

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 import typer
 
 from raftlog.client.progress import Progress
-from raftlog.text.display import counted, iso_time
+from raftlog.text.display import counted, duration_text, iso_time
 
 from ...command import CommandSession, command
 from ...exits import EXIT_FAILED, EXIT_OK
@@ -63,6 +63,10 @@ def restore(
     ] = None,
     read_only: Annotated[bool, typer.Option("--read-only", help="Rehearse: the archive stays with its cluster, and is never written to.")] = False,
     accept_loss: Annotated[bool, typer.Option("--accept-loss", help="Restore what is left if objects are missing or damaged.")] = False,
+    keep_expired: Annotated[
+        bool, typer.Option("--keep-expired", help="Set retention.ms=-1 for topics whose records have expired since the loss.")
+    ] = False,
+    drop_expired: Annotated[bool, typer.Option("--drop-expired", help="Let the new cluster delete such records, also from the archive.")] = False,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Only check the archive, and say what would be restored.")] = False,
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Take the archive at once, even if its cluster is still running.")] = False,
     overrides: SetOption = None,
@@ -90,6 +94,8 @@ def restore(
         deleted=deleted or (),
         read_only=read_only,
         accept_loss=accept_loss,
+        keep_expired=keep_expired,
+        drop_expired=drop_expired,
         dry_run=dry_run,
         yes=yes,
     )
@@ -112,7 +118,7 @@ def restore(
     else:
         show_findings(result)
         show_next_steps(result, is_for_machines=voters is not None, read_only=read_only)
-    return EXIT_FAILED if result.findings.losses and not accept_loss else EXIT_OK
+    return EXIT_FAILED if result.needs_choice or (result.findings.losses and not accept_loss) else EXIT_OK
 
 
 def torn_rows(result: Restore) -> list[dict[str, Any]]:
@@ -130,11 +136,13 @@ def show_findings(result: Restore) -> None:
     findings = result.findings
     partitions = [asdict(each) | {"complete_until": time_text(each.complete_ms)} for each in findings.partitions]
     deleted = [asdict(each) | {"deleted": time_text(each.deleted_ms)} for each in findings.deleted_topics]
+    expired = [asdict(each) | {"retention": duration_text(each.retention_ms / 1000)} for each in findings.expired_topics]
     torn = [row | {"first": time_text(row["first_ms"]), "last": time_text(row["last_ms"])} for row in torn_rows(result)]
     for title, columns, rows in (
         ("Partitions", ("topic", "partition", "source", "start", "end", "lost", "complete_until"), partitions),
         ("Groups that are moved", ("group", "topic", "partition", "former_offset", "offset", "reason"), list(map(asdict, findings.moved_groups))),
         ("Transactions that are torn, or may be", ("transactional_id", "certain", "count", "first", "last", *OF_PARTITIONS), torn),
+        ("Offsets that have expired since the loss", ("topic", "retention", "expired", "total"), expired),
         ("Deleted topics, which --deleted restores", ("topic", "topic_id", "deleted"), deleted),
     ):
         if rows:
@@ -151,7 +159,8 @@ def show_findings(result: Restore) -> None:
 def show_next_steps(result: Restore, *, is_for_machines: bool, read_only: bool) -> None:
     print_text()
     if result.cluster_id is None:
-        print_text("nothing was changed" + ("; a restore would need --accept-loss" if result.findings.losses else ""))
+        needs = ["--accept-loss"] * bool(result.findings.losses) + ["--keep-expired or --drop-expired"] * result.needs_choice
+        print_text("nothing was changed" + (f"; a restore would need {', and '.join(needs)}" if needs else ""))
         return
     print_text(f"restored as the cluster {result.cluster_id}, which {'only reads' if read_only else 'has taken over'} the archive")
     if is_for_machines:

@@ -234,6 +234,22 @@ def test_a_first_segment_without_its_manifest_is_a_loss_and_is_not_deleted(archi
     assert described and parse_uuid(manifest.stem[21:]).bytes not in described
 
 
+def test_a_late_restore_deletes_no_records_unless_it_is_told_to(archive: Path, tmp_path: Path) -> None:
+    rewrite_state(archive, r.ConfigRecord(resource_type=r.RESOURCE_TOPIC, resource_name="orders", name="retention.ms", value="604800000"))
+    before, new = content_of(archive), tmp_path / "new"
+    assert not restore(archive, "--dry-run")["expired_topics"]
+    with mock.patch("raftlog.environment.SystemClock.wall_ms", return_value=int(time.time() + 8 * 86400) * 1000):
+        error = restore(archive, "--dir", new, status=1)
+        assert f"orders ({COUNT - 7} of {COUNT - 7} offsets)" in error and "--keep-expired" in error and "--drop-expired" in error
+        assert "would need --keep-expired or --drop-expired" in run_here("restore", str(archive), "--dry-run", status=1)[0]
+        assert "also from the archive" in str(restore(archive, "--dry-run", "--drop-expired")["notices"])
+        assert "but not from the archive" in str(restore(archive, "--dry-run", "--read-only")["notices"])
+        assert content_of(archive) == before
+        assert [each["topic"] for each in restore(archive, "--dir", new, "--nodes", 1, "--keep-expired")["expired_topics"]] == ["orders"]
+    own = {each.name: each.value for each in first_records_in(new) if isinstance(each, r.ConfigRecord) and each.resource_name == "orders"}
+    assert (own["retention.ms"], own["local.retention.ms"]) == ("-1", "604800000")
+
+
 def test_a_damaged_newest_state_is_a_loss(archive: Path, tmp_path: Path) -> None:
     max(archive.glob("raftlog/state/*")).write_bytes(b"junk")
     before = content_of(archive)

@@ -1,0 +1,113 @@
+"""PURE. Finds the records that have passed `retention.ms` since the loss. The new cluster would delete them, also from the archive.
+
+A prompt restore has a few of those, and they get a note. A late one may lose all records, so there the user must choose.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from typing import Final
+
+from raftlog.config.archive import LIKE_RETENTION
+from raftlog.config.topic import TopicConfig
+from raftlog.core.tiering.segments import RemotePartition, SegmentState
+from raftlog.ids import INTERNAL_TOPICS, Offset, TopicName
+from raftlog.restore.metadata import NewTopic
+from raftlog.restore.partitions import RestoredPartition
+from raftlog.restore.survey import Survey
+from raftlog.text.display import counted
+
+LATE_MS: Final = 3_600_000  # A restore within this time is prompt, whatever expires.
+LONG_RETENTION_MS: Final = 86_400_000  # A topic with a shorter retention is not meant to outlast a loss.
+LARGE_SHARE: Final = 0.1
+TOPICS_NAMED_MAX: Final = 5
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ExpiredTopic:
+    """Of the `total` offsets that were within the retention at the brokers' last reports, `expired` are now older than `retention_ms`."""
+
+    topic: TopicName
+    retention_ms: int
+    expired: int
+    total: int
+    needs_choice: bool  # Without --keep-expired or --drop-expired, it stops a restore.
+
+
+def expired_topics(survey: Survey, *, now_ms: int) -> list[ExpiredTopic]:
+    """Return the topics with records that the first retention check of the new cluster may delete."""
+    found, noted_ms = [], {note.topic.topic_id: note.head.written_ms for note in survey.deleted}
+    for name, topic in survey.chosen.topics.items():
+        former, config = TopicConfig.resolve(survey.former, topic.configs), TopicConfig.resolve(survey.settings, topic.configs)
+        if name in INTERNAL_TOPICS or not config.deletes or config.retention_ms < 0:
+            continue
+        is_undeleted, expired, total, is_late = name in survey.chosen.undeleted, 0, 0, False
+        known_ms = noted_ms[topic.topic_id] if is_undeleted else survey.state.head.written_ms
+        for each in survey.partitions[name]:
+            last_ms = known_ms if each.position is None else each.position.written_ms
+            start_then = _start_at(each, last_ms - former.retention_ms if former.deletes and former.retention_ms >= 0 else 0)
+            start_now = _start_at(each, now_ms + survey.settings.log_retention_check_interval_ms - config.retention_ms)
+            total += each.end_offset - start_then
+            if start_now > start_then:
+                expired += start_now - start_then
+                is_late |= now_ms - last_ms > LATE_MS
+        if expired:
+            matters = is_undeleted or (is_late and config.retention_ms >= LONG_RETENTION_MS)
+            needs_choice = matters and expired >= total * LARGE_SHARE
+            found.append(ExpiredTopic(topic=name, retention_ms=config.retention_ms, expired=expired, total=total, needs_choice=needs_choice))
+    return found
+
+
+def _start_at(partition: RestoredPartition, oldest_ms: int) -> Offset:
+    """Return where a log begins without its first records that are older than a time."""
+    start_offset = partition.start_offset
+    for end_offset, newest_ms in _ages(partition):
+        if end_offset > start_offset:
+            if not 0 <= newest_ms < oldest_ms:
+                break
+            start_offset = end_offset
+    return start_offset
+
+
+def _ages(partition: RestoredPartition) -> Iterator[tuple[Offset, int]]:
+    """Yield the end and the newest timestamp of adjacent ranges of a log."""
+    if (lineage := partition.lineage) is not None:
+        remote = RemotePartition(partition.name)
+        for segment in sorted((each.segment for each in partition.handed_over), key=lambda each: each.start_offset):
+            remote.add(segment, SegmentState.COPY_FINISHED)
+        for part in remote.parts_from(partition.start_offset, lineage.epochs, end_offset=lineage.last.end_offset):
+            yield part.end_offset, part.segment.max_timestamp_ms if part.segment.max_timestamp_ms >= 0 else part.segment.started_ms
+    if partition.copy is not None:
+        yield from partition.copy.ages
+
+
+def keeping_all(topic: NewTopic, survey: Survey) -> NewTopic:
+    """Return a topic without a retention by time. Its tiered records leave the disks as before."""
+    config, configs = TopicConfig.resolve(survey.settings, topic.configs), {**topic.configs, "retention.ms": "-1"}
+    if config.remote_storage_enable:
+        configs["local.retention.ms"] = str(LIKE_RETENTION if config.remote_log_copy_disable else config.local_ms_max)
+    return topic._replace(configs=configs)
+
+
+def expired_text(topics: list[ExpiredTopic]) -> str:
+    named = _some({each.topic: f" ({each.expired:,} of {counted(each.total, 'offset')})" for each in topics})
+    return f"records of {named} have passed their retention.ms since the former cluster last reported"
+
+
+def expiry_notices(survey: Survey, topics: list[ExpiredTopic], *, keeps: bool, read_only: bool, now_ms: int) -> Iterator[str]:
+    """Say what the new cluster deletes at once, or keeps."""
+    if topics and keeps:
+        yield f"{expired_text(topics)}. Their topics get retention.ms=-1: set a retention again when you no longer need these records"
+    elif topics:
+        where = "but not from the archive" if read_only else "also from the archive"
+        yield f"{expired_text(topics)}. The new cluster deletes them soon after its start, {where}; --keep-expired keeps them"
+    retention_ms, restored_ids = survey.settings.archive_deleted_topics_retention_ms, {each.topic_id for each in survey.chosen.topics.values()}
+    notes = (note for note in survey.deleted if note.head.is_deleted and note.topic.topic_id not in restored_ids)
+    if not read_only and (ended := {note.topic.name: "" for note in notes if 0 <= retention_ms <= now_ms - note.head.written_ms}):
+        yield f"archive.deleted.topics.retention.ms has ended for {_some(ended)}: only this restore can still bring them back, with --deleted"
+
+
+def _some(details: Mapping[TopicName, str]) -> str:
+    named = ", ".join(name + detail for name, detail in list(details.items())[:TOPICS_NAMED_MAX])
+    return named + (f" and {counted(len(details) - TOPICS_NAMED_MAX, 'other topic')}" if len(details) > TOPICS_NAMED_MAX else "")
