@@ -23,6 +23,7 @@ from raftlog.quorum.repair.recovery import PRODUCER_IDS_SKIPPED
 from raftlog.text.display import counted
 
 EPOCH_MAX: Final = 2**31 - 1
+PRODUCER_ID_MAX: Final = 2**62
 GAPS_PER_GENERATION: Final = 2  # The lost cluster may itself have skipped one, in the recovery of its quorum.
 DROPPED_CONFIGS: Final = frozenset(  # They are about the former brokers.
     {
@@ -55,6 +56,8 @@ def numbers_after(epoch_max: LeaderEpoch, next_producer_id: ProducerId, *, gener
     leader_epoch = (round(epoch_max / EPOCHS_SKIPPED) + gaps) * EPOCHS_SKIPPED
     if leader_epoch + EPOCHS_SKIPPED > EPOCH_MAX:
         raise StoreError(f"the archive has the leader epoch {epoch_max}, so a restored cluster would run out of epochs")
+    if next_producer_id > PRODUCER_ID_MAX:
+        raise StoreError(f"the archive has the producer id {next_producer_id}, so a restored cluster would run out of ids")
     return Numbers(leader_epoch, next_producer_id + gaps * PRODUCER_IDS_SKIPPED)
 
 

@@ -18,9 +18,10 @@ from raftlog.core.tiering.objects import INDEXES, LOG, MANIFEST, Indexes, Manife
 from raftlog.core.tiering.segments import RemoteName, RemotePartition, RemoteSegment, SegmentState
 from raftlog.core.tiering.takes import Take
 from raftlog.environment import ObjectStore, StoredObject
-from raftlog.errors import ObjectMissing
+from raftlog.errors import ObjectDamaged, ObjectMissing
 from raftlog.ids import NO_LEADER_EPOCH, LeaderEpoch, Offset
 from raftlog.slices import at_once
+from raftlog.storage.stores.limits import MANIFEST_BYTES_MAX, get_limited
 
 _KEY: Final = re.compile(r"[^/]+/(0|[1-9][0-9]{0,8})/([0-9]{20})-([A-Za-z0-9_-]{22})(\.log|\.indexes|\.rsm-manifest)")
 
@@ -127,12 +128,14 @@ class SegmentReader:
 
     async def read_manifest(self, name: RemoteName, listed: Listed) -> None:
         try:
-            manifest = Manifest.parse(await self._store.get(listed.key + MANIFEST))
+            manifest = Manifest.parse(await get_limited(self._store, listed.key + MANIFEST, MANIFEST_BYTES_MAX))
             own_name, segment = manifest.described()
             if own_name != name or key_of(name, segment) != listed.key or segment.end_offset <= segment.start_offset or not segment.epochs:
                 raise ValueError("it describes another segment")
         except ObjectMissing:  # A running cluster has just deleted it.
             listed.has_manifest = False
+        except ObjectDamaged as error:
+            self._manifests[listed.key] = str(error)
         except ValueError as error:
             self._manifests[listed.key] = f"{listed.key}{MANIFEST} can't be used: {error}"
         else:
@@ -161,7 +164,7 @@ class SegmentReader:
             last = found.whole[-1].segment
             try:
                 found.lineage = await self._ending_with(name, last)
-            except (ValueError, ObjectMissing) as error:
+            except (ValueError, ObjectMissing, ObjectDamaged) as error:
                 found.whole.pop()
                 found.damaged.append(Damage(last.start_offset, last, f"{key_of(name, last)}{INDEXES} can't be used: {error}"))
         _choose(found, start_offset, retention)
@@ -180,7 +183,8 @@ class SegmentReader:
     async def _ending_with(self, name: RemoteName, last: RemoteSegment) -> Lineage:
         """Raises ValueError."""
         key = key_of(name, last)
-        indexes = Indexes.parse(Manifest.parse(await self._store.get(key + MANIFEST)), await self._store.get(key + INDEXES))
+        manifest = Manifest.parse(await get_limited(self._store, key + MANIFEST, MANIFEST_BYTES_MAX))
+        indexes = Indexes.parse(manifest, await get_limited(self._store, key + INDEXES, manifest.indexes_bytes))
         epochs = EpochCache.from_text(bytes(indexes.epochs).decode())
         epochs.truncate_from_end(last.end_offset)
         if not epochs or epochs.latest_epoch != last.epochs[-1][0]:

@@ -18,6 +18,7 @@ from raftlog.environment import ObjectStore
 from raftlog.errors import ObjectDamaged, ObjectMissing, StoreError
 from raftlog.ids import TopicId
 from raftlog.slices import in_slices
+from raftlog.storage.stores.limits import CLUSTER_BYTES_MAX, LINK_BYTES_MAX, get_limited
 
 ATTEMPTS_MAX: Final = 10  # A running owner adds and deletes objects between two requests.
 
@@ -35,7 +36,7 @@ async def read_owner(store: ObjectStore) -> Link | None:
             return None
         key = link_key(numbers[-1])
         try:
-            link = unpack(key, await store.get(key), Link, version=owners.VERSION)
+            link = unpack(key, await get_limited(store, key, LINK_BYTES_MAX), Link, version=owners.VERSION)
             if link.number != numbers[-1]:
                 raise ObjectDamaged(f"{key} in the archive is damaged: it has the content of another object")
         except ObjectMissing:
@@ -81,7 +82,7 @@ async def read_takes(store: ObjectStore, *, notice: Callable[[str], None]) -> di
     owner, found = await read_owner(store), dict[TopicId, Take]()
     for key in map(take_key, () if owner is None else owner.takes):
         try:
-            take = unpack(key, await store.get(key), Take, version=takes.VERSION)
+            take = unpack(key, await get_limited(store, key, CLUSTER_BYTES_MAX), Take, version=takes.VERSION)
         except (ObjectMissing, ObjectDamaged) as error:
             notice(f"{error}. Without it, the records of two copies of the cluster may be mixed")
         else:
@@ -102,7 +103,7 @@ async def read_state(store: ObjectStore, *, notice: Callable[[str], None], only:
             raise ObjectMissing(f"there is no state of a cluster below {STATES}. Check the address, and that the drive is mounted")
         for key in keys:
             try:
-                state = await in_slices(decode_state(key, await store.get(key), only=only))
+                state = await in_slices(decode_state(key, await get_limited(store, key, CLUSTER_BYTES_MAX), only=only))
             except ObjectMissing:
                 break
             except ObjectDamaged as error:
@@ -126,7 +127,7 @@ async def note_keys(store: ObjectStore) -> dict[TopicId, list[str]]:
 
 
 async def read_note(store: ObjectStore, key: str) -> DeletedTopic:
-    return await in_slices(decode_note(key, await store.get(key)))
+    return await in_slices(decode_note(key, await get_limited(store, key, CLUSTER_BYTES_MAX)))
 
 
 async def read_deleted(store: ObjectStore, *, notice: Callable[[str], None]) -> list[DeletedTopic]:

@@ -21,6 +21,7 @@ from raftlog.environment import ObjectStore
 from raftlog.errors import ObjectDamaged, ObjectMissing, StoreError
 from raftlog.ids import TopicId
 from raftlog.protocol.checksum import crc32c
+from raftlog.storage.stores.limits import LIST_BYTES_MAX, MANIFEST_BYTES_MAX, get_limited
 
 KEYS_PER_SLICE: Final = 100  # About a millisecond.
 READ_BYTES: Final = 8 * BLOCK_BYTES
@@ -46,7 +47,7 @@ async def list_copy(store: ObjectStore, name: RemoteName) -> Listing:
 
 
 async def get_head(store: ObjectStore, name: RemoteName, stamp: Stamp) -> Head:
-    return Head.decode(name, stamp, await store.get(copy_key(name, stamp) + HEAD))
+    return Head.decode(name, stamp, await get_limited(store, copy_key(name, stamp) + HEAD, LIST_BYTES_MAX))
 
 
 async def read_head(
@@ -95,7 +96,7 @@ async def read_batches(store: ObjectStore, name: RemoteName, head: Head) -> Asyn
 async def _checked(store: ObjectStore, name: RemoteName, piece: Piece) -> AsyncIterator[bytes]:
     key = copy_key(name, piece.stamp)
     try:
-        manifest = Manifest.parse(await store.get(key + MANIFEST))
+        manifest = Manifest.parse(await get_limited(store, key + MANIFEST, MANIFEST_BYTES_MAX))
         (owner, segment), checksums = manifest.described(), manifest.checksums
         if checksums is None or (owner, segment.end_offset, segment.size_bytes) != (name, piece.end_offset, piece.size_bytes):
             raise ValueError("its manifest describes another piece")
@@ -137,7 +138,7 @@ async def read_reports(store: ObjectStore, *, notice: Callable[[str], None]) -> 
 
 async def _read_progress(store: ObjectStore, key: str, notice: Callable[[str], None]) -> Progress | None:
     try:
-        return unpack(key, await store.get(key), Progress, version=progress.VERSION)
+        return unpack(key, await get_limited(store, key, LIST_BYTES_MAX), Progress, version=progress.VERSION)
     except ObjectDamaged as error:
         notice(f"{error}. Records that were deleted lately may come back")
         return None

@@ -16,6 +16,7 @@ from raftlog.environment import Files, ObjectStore
 from raftlog.errors import ObjectMissing, StorageError, StoreError
 from raftlog.ids import REMOTE_METADATA_TOPIC
 from raftlog.slices import in_slices
+from raftlog.storage.stores.limits import CLUSTER_BYTES_MAX, get_limited
 
 RECORDS_MIN: Final = 2000  # Between two snapshots. In a large catalog, a tenth of the number of segments is used.
 DOWNLOAD_FACTOR: Final = 5  # A broker that lacks so many times as many records asks the archive.
@@ -53,7 +54,9 @@ class Snapshots:
     async def _read(self) -> bytes:
         file = self._files.open(self._path)
         try:
-            return await file.read_at_cold(0, file.size())
+            if (size_bytes := file.size()) > CLUSTER_BYTES_MAX:
+                raise StorageError(f"it has {size_bytes} bytes, and a snapshot has at most {CLUSTER_BYTES_MAX}")
+            return await file.read_at_cold(0, size_bytes)
         finally:
             file.close()
 
@@ -85,7 +88,7 @@ class Snapshots:
             return None
         try:
             async with asyncio.timeout(DOWNLOAD_MS_MAX / 1000):
-                content = await self._store.get(SNAPSHOT_KEY)
+                content = await get_limited(self._store, SNAPSHOT_KEY, CLUSTER_BYTES_MAX)
             found = await in_slices(Catalog.from_snapshot(content))
         except ObjectMissing:
             return None

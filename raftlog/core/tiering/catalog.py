@@ -116,6 +116,13 @@ class Catalog:
         view = memoryview(content)[: -_UINT32.size]
         if len(view) <= _UINT32.size or view[0] != SNAPSHOT_VERSION or content[len(view) :] != _UINT32.pack(crc32(view)):
             raise ValueError("it is damaged, or of another version")
+        try:
+            return (yield from cls._decode(view))
+        except (msgspec.DecodeError, struct.error, RecursionError, IndexError) as error:
+            raise ValueError(f"it is damaged: {error}") from None
+
+    @classmethod
+    def _decode(cls, view: memoryview) -> Generator[None, None, Catalog]:
         encoded, position = _read(view, 1)
         head = msgspec.msgpack.decode(encoded, type=_Head)
         catalog = cls(head.topic_id)

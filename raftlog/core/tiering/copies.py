@@ -14,7 +14,7 @@ from typing import Final, NamedTuple, TypeAlias
 from msgspec import Struct
 
 from raftlog.core.log.epochs import EpochCache
-from raftlog.core.tiering.envelope import pack, unpack
+from raftlog.core.tiering.envelope import StoredOffset, pack, unpack
 from raftlog.core.tiering.objects import INDEXES, LOG, MANIFEST, topic_folder, topic_of
 from raftlog.core.tiering.segments import RemoteName
 from raftlog.environment import Buffer
@@ -63,8 +63,8 @@ class Head(Struct, frozen=True, kw_only=True):
     """A log from `start_offset` to `end_offset`. The first piece may begin earlier. The times are by the leader's wall clock."""
 
     stamp: Stamp
-    start_offset: Offset
-    end_offset: Offset
+    start_offset: StoredOffset
+    end_offset: StoredOffset
     epochs: tuple[tuple[LeaderEpoch, Offset], ...]  # Each leader epoch with its first offset.
     pieces: tuple[Piece, ...]  # In order, without overlap.
     complete_ms: int  # It has all that was below the high watermark at this time. 0: unknown.

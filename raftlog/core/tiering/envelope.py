@@ -6,7 +6,7 @@ The frame is the same in every version, so that a damaged object and one of a ne
 from __future__ import annotations
 
 import struct
-from typing import Final, TypeVar
+from typing import Annotated, Final, TypeAlias, TypeVar
 
 import msgspec
 
@@ -16,6 +16,9 @@ from raftlog.protocol.checksum import crc32c
 
 MAGIC: Final = b"RLAR"
 _CHECKSUM: Final = struct.Struct(">I")
+
+StoredOffset: TypeAlias = Annotated[int, msgspec.Meta(ge=-1, le=2**62)]
+"""An offset in an object. The limit leaves a restored log room to grow."""
 
 _Value = TypeVar("_Value")
 
@@ -49,5 +52,5 @@ def unpack(key: str, sealed: Buffer, cls: type[_Value], *, version: int) -> _Val
     """The inverse of `pack`. Raises ObjectDamaged, NewerFormat."""
     try:
         return msgspec.msgpack.decode(unseal(key, sealed, version=version), type=cls)
-    except msgspec.DecodeError as error:
+    except (msgspec.DecodeError, RecursionError) as error:
         raise ObjectDamaged(f"{key} in the archive is damaged: {error}") from None

@@ -18,9 +18,10 @@ import msgspec
 from msgspec import Struct
 
 from raftlog.core.log.transactions import AbortedTransaction
+from raftlog.core.tiering.envelope import StoredOffset
 from raftlog.core.tiering.segments import RemoteName, RemoteSegment
 from raftlog.environment import Buffer
-from raftlog.ids import LeaderEpoch, NodeId, Offset, TopicId, TopicName, format_uuid, parse_uuid
+from raftlog.ids import NodeId, Offset, TopicId, TopicName, format_uuid, parse_uuid
 from raftlog.protocol.checksum import crc32c
 
 LOG: Final = ".log"
@@ -37,7 +38,9 @@ _CRC_END: Final = b'%08x"}}'
 _CRC_END_BYTES: Final = len(_CRC_END % 0)
 _FOLDER: Final = re.compile(r"([^/]+)-([A-Za-z0-9_-]{22})/")
 
-_Size: TypeAlias = Annotated[int, msgspec.Meta(ge=0)]
+_Size: TypeAlias = Annotated[int, msgspec.Meta(ge=0, lt=2**31)]  # These three limits are those of Kafka's record of a segment.
+_Epoch: TypeAlias = Annotated[int, msgspec.Meta(ge=-1, lt=2**31)]
+_Time: TypeAlias = Annotated[int, msgspec.Meta(ge=-(2**63), le=2**63 - 1)]
 
 
 def topic_folder(topic: TopicName, topic_id: TopicId) -> str:
@@ -101,12 +104,12 @@ class _SegmentId(Struct, frozen=True, rename="camel"):
 
 class _Description(Struct, frozen=True, rename="camel"):
     remote_log_segment_id: _SegmentId
-    start_offset: _Size
-    end_offset: _Size  # Inclusive.
-    max_timestamp_ms: int
+    start_offset: StoredOffset
+    end_offset: StoredOffset  # Inclusive.
+    max_timestamp_ms: _Time
     broker_id: NodeId
-    event_timestamp_ms: int
-    segment_leader_epochs: dict[LeaderEpoch, Offset]
+    event_timestamp_ms: _Time
+    segment_leader_epochs: dict[_Epoch, StoredOffset]
     raftlog_checksums: Checksums | None = None
     raftlog_generation: int | None = None  # That of the archive's owner.
     raftlog_crc: str | None = None  # The CRC-32C of the manifest up to this value, in hexadecimal. It must be the last field.

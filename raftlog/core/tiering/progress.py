@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 
 from msgspec import Struct
 
+from raftlog.core.tiering.envelope import StoredOffset
 from raftlog.ids import LeaderEpoch, NodeId, Offset, TopicId
 
 PROGRESS: Final = "raftlog/progress/"
@@ -25,9 +26,9 @@ class Entry(Struct, frozen=True, array_like=True, gc=False):
     topic_id: TopicId
     partition: int
     leader_epoch: LeaderEpoch
-    start_offset: Offset
-    high_watermark: Offset
-    archived_end: Offset
+    start_offset: StoredOffset
+    high_watermark: StoredOffset
+    archived_end: StoredOffset
     complete_ms: int
 
 

@@ -36,6 +36,8 @@ DELETED: Final = "raftlog/deleted/"
 VERSION: Final = 1
 RECORDS_PER_SLICE: Final = 50  # About a millisecond.
 INFLATED_BYTES: Final = 2**16  # So much is decompressed at a time.
+ITEM_BYTES_MAX: Final = 64 * 2**20  # The largest item is the head of a note, with about 500 bytes for each partition.
+ITEMS_BYTES_MAX: Final = 2**30  # A partition needs about 150 bytes.
 
 # A state has the settings that decide about records, groups and rights. Those about the machines and the number of replicas stay behind.
 _CARRIED: Final = re.compile(
@@ -198,7 +200,7 @@ def decode_state(key: str, sealed: Buffer, *, only: Callable[[TopicId], bool] | 
         head = msgspec.msgpack.decode(next(items, b""), type=Head)
         skipped = r.NoOpRecord()  # It counts towards the slice.
         yield from replay.add_in_slices(record if is_kept(record) else skipped for record in map(r.decode, items))
-    except (msgspec.DecodeError, zlib.error, RaftlogError) as error:
+    except (msgspec.DecodeError, zlib.error, RecursionError, RaftlogError) as error:
         raise ObjectDamaged(f"{key} in the archive can't be read: {error}") from None
     return State(head, replay.image(offset=head.stamp.offset, epoch=0))
 
@@ -213,12 +215,15 @@ def decode_note(key: str, sealed: Buffer) -> Generator[None, None, DeletedTopic]
 
 
 def _items(content: bytes) -> Iterator[bytes]:
-    inflater, rest = zlib.decompressobj(), bytearray()
+    inflater, rest, size_bytes = zlib.decompressobj(), bytearray(), 0
     for start in range(0, len(content), INFLATED_BYTES):
         part = content[start : start + INFLATED_BYTES]
         while inflated := inflater.decompress(part, INFLATED_BYTES):
             part = inflater.unconsumed_tail
             rest += inflated
+            size_bytes += len(inflated)
+            if len(rest) > ITEM_BYTES_MAX or size_bytes > ITEMS_BYTES_MAX:
+                raise zlib.error("its content is too large")
             while len(rest) >= _LENGTH.size and len(rest) >= (end := _LENGTH.size + _LENGTH.unpack_from(rest)[0]):
                 yield bytes(rest[_LENGTH.size : end])
                 del rest[:end]

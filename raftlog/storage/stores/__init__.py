@@ -2,6 +2,7 @@
 
 opening.py      opens the store that `archive.url` names, for a node or a tool. Start here
 keys.py         the keys that every store accepts
+limits.py       how large each kind of object may be
 directory.py    a directory, such as a network drive
 drafts.py       how a file appears there as a whole
 threads.py      the threads for a drive that may hang

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import os
 from collections import Counter
 from pathlib import Path
@@ -137,3 +138,19 @@ def test_each_owner_since_the_state_gets_a_gap() -> None:
     assert numbers_after(2_000_017, 3000, generations=2) == (6_000_000, 4_000_003_000)
     with pytest.raises(StoreError, match="run out of epochs"):
         numbers_after(2**31 - 10, 0, generations=1)
+
+
+@pytest.mark.parametrize("field", ["maxTimestampMs", "eventTimestampMs", "endOffset", "segmentLeaderEpochs"])
+def test_a_manifest_of_kafka_with_a_number_out_of_range_is_damaged(tmp_path: Path, field: str) -> None:
+    path = put(tmp_path, 0, 10).with_suffix(MANIFEST)
+    manifest = json.loads(path.read_bytes())
+    own = {name: value for name, value in manifest["remoteLogSegmentMetadata"].items() if not name.startswith("raftlog")}
+    own[field] = {"0": 10**19} if field == "segmentLeaderEpochs" else 10**19
+    path.write_text(json.dumps(manifest | {"remoteLogSegmentMetadata": own}))
+    offsets, found = read(tmp_path)
+    assert offsets is None and field in found.losses[0]
+
+
+def test_a_producer_id_near_the_limit_is_refused() -> None:
+    with pytest.raises(StoreError, match="run out of ids"):
+        numbers_after(0, 2**63 - 1, generations=1)
