@@ -21,6 +21,7 @@ CLAIM: Final = "claim"
 DAMAGE: Final = "damage"
 PARTITION: Final = "partition"
 TOPIC: Final = "topic"
+UNEXPECTED: Final = "unexpected"
 
 
 class Problem(msgspec.Struct, frozen=True):

@@ -21,5 +21,6 @@ status.py           describes how far one partition is in the archive
 remote_logs.py      serves fetches, searches by time and new followers
 remote_files.py     the objects of remote segments, checked and cached
 report.py           the state of the archive, for the doctor and the metrics
+unexpected.py       shows errors of background work that no code expects, and logs each once
 cache.py            a cache of limited size whose loads outlive their callers
 """

@@ -10,6 +10,7 @@ from typing import Final
 from raftlog.broker.tiering.claim import Claim
 from raftlog.broker.tiering.metadata_topic import MetadataTopic
 from raftlog.broker.tiering.pace import Pace
+from raftlog.broker.tiering.unexpected import UnexpectedErrors
 from raftlog.config.node import Settings
 from raftlog.core.replication.follower import backoff_ms
 from raftlog.core.replication.throttle import Throttle
@@ -31,13 +32,16 @@ logger = logging.getLogger(__name__)
 class Archive:
     """`problems` has the last error of each work that has not succeeded since."""
 
-    def __init__(self, environment: Environment, settings: Settings, store: ObjectStore, claim: Claim, topic: MetadataTopic) -> None:
+    def __init__(
+        self, environment: Environment, settings: Settings, store: ObjectStore, claim: Claim, topic: MetadataTopic, unexpected: UnexpectedErrors
+    ) -> None:
         self.clock = environment.clock
         self.random = environment.random
         self.settings = settings
         self.store = store
         self.claim = claim
         self.topic = topic
+        self.unexpected = unexpected
         self.copies, self.fetches, self.deletes = Traffic(), Traffic(), Traffic()
         self.problems: dict[str, str] = {}
         self.is_leaving = False  # This broker's stop has begun. Others may stop, too, so failures are no errors.

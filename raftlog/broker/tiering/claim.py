@@ -11,6 +11,7 @@ from typing import Final
 
 from raftlog.background import OccasionalWork
 from raftlog.broker.cluster.metadata import MetadataFollower
+from raftlog.broker.tiering.unexpected import UnexpectedErrors
 from raftlog.config.node import Settings
 from raftlog.core.tiering.owners import NOT_FOUND, Link, has_claimed, link_key, refusal, tokens_of
 from raftlog.environment import Clock, ObjectStore
@@ -18,6 +19,7 @@ from raftlog.errors import ObjectMissing, StoreError
 from raftlog.ids import REMOTE_METADATA_TOPIC
 from raftlog.storage.archived_cluster import read_owner
 
+CONFIRMING: Final = "confirming the claim of the archive"
 LAG_MS_MAX: Final = 5000  # So long may this broker's metadata be behind the store, or the keeper be late.
 WAIT_PERIODS: Final = 1.25  # After a start of the whole cluster, a running original gets so many of its periods to renew its claim.
 PAUSE_MS_MIN: Final = 20  # Between two looks at the store, while a broker waits.
@@ -32,7 +34,15 @@ class Claim:
     """`generation` is that of the last confirmed link, and 0 before. If it changes, the archive may be a new and empty one."""
 
     def __init__(
-        self, store: ObjectStore, cluster_id: str, *, clock: Clock, settings: Settings, metadata: MetadataFollower, is_cut_off: Callable[[], bool]
+        self,
+        store: ObjectStore,
+        cluster_id: str,
+        *,
+        clock: Clock,
+        settings: Settings,
+        metadata: MetadataFollower,
+        is_cut_off: Callable[[], bool],
+        unexpected: UnexpectedErrors,
     ) -> None:
         self.cluster_id = cluster_id
         self.generation = 0
@@ -41,8 +51,9 @@ class Claim:
         self._settings = settings
         self._metadata = metadata
         self._is_cut_off = is_cut_off
+        self._unexpected = unexpected
         self._next: asyncio.Future[Link | StoreError] | None = None  # The confirmation that has not begun yet.
-        self._confirming = OccasionalWork(self._serve_confirmations, "confirming the claim of the archive")
+        self._confirming = OccasionalWork(self._serve_confirmations, CONFIRMING)
 
     @property
     def is_keeper(self) -> bool:
@@ -85,6 +96,8 @@ class Claim:
                 self.generation = result.generation
             except StoreError as error:
                 result = error
+            except Exception as error:
+                result = StoreError(self._unexpected.note(CONFIRMING, error))
             finally:
                 asked.set_result(result)
 

@@ -159,6 +159,8 @@ class Copies:
         except (StorageError, KafkaStorageError) as error:
             if partition.log is log:
                 self._disk_failed(partition, error)
+        except Exception as error:
+            archive.unexpected.note(COPYING, error)
         finally:
             self._busy.discard(copy)
             if failure_count:

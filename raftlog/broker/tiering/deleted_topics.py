@@ -145,10 +145,13 @@ class DeletedTopics:
         for count, (topic_id, own_keys) in enumerate(keys.items(), 1):
             try:
                 note = self._notes[own_keys[0]] = known.get(own_keys[0]) or await read_note(archive.store, own_keys[0])
-            except (ObjectDamaged, NewerFormat) as error:  # The other topics do not wait for this one.
-                problem = StoreError(f"{error}. Its topic stays in the archive until you delete that object and the topic's folders")
-            else:
                 await self._look_at(note, own_keys, state, tiered.get(topic_id, ()))
+            except Refused:
+                raise
+            except (ObjectDamaged, NewerFormat) as error:
+                problem = StoreError(f"{error}. Its topic stays in the archive until you delete that object and the topic's folders")
+            except StoreError as error:  # The other topics do not wait for this one.
+                problem = error
             if count % ITEMS_PER_SLICE == 0:
                 await asyncio.sleep(0)
         if problem is not None:

@@ -10,7 +10,7 @@ import logging
 from collections.abc import Mapping
 from typing import Final
 
-from raftlog.background import BackgroundTasks, lasting
+from raftlog.background import BackgroundTasks
 from raftlog.broker.cluster.controller_channel import ControllerRequests
 from raftlog.broker.cluster.metadata import MetadataFollower
 from raftlog.broker.tiering.archive import Archive
@@ -67,6 +67,7 @@ class Keeper:
         if not self._archive.settings.archive_read_only:
             self._seen = self._metadata.image
             self._metadata.subscribe(self._apply_metadata)
+            lasting = self._archive.unexpected.lasting
             background.spawn(lasting(self._renewals.run, "renewing the claim of the archive"))
             background.spawn(lasting(self._run, WRITING))
             background.spawn(lasting(self._deleted.run, "looking after deleted topics in the archive"))

@@ -17,6 +17,7 @@ from raftlog.broker.cluster.broker_channels import BrokerChannels
 from raftlog.broker.cluster.metadata import MetadataFollower
 from raftlog.broker.replication.reads import EARLIEST_TIMESTAMP_MS, LATEST_TIMESTAMP_MS
 from raftlog.broker.tiering.snapshots import Snapshots
+from raftlog.broker.tiering.unexpected import UnexpectedErrors
 from raftlog.core.metadata.entities import Topic
 from raftlog.core.tiering import records
 from raftlog.core.tiering.catalog import Catalog, Position
@@ -38,13 +39,22 @@ logger = logging.getLogger(__name__)
 class MetadataTopic:
     """`catalog` may be out of date until `sync` has returned, and is replaced if the topic has lost records."""
 
-    def __init__(self, clock: Clock, channels: BrokerChannels, metadata: MetadataFollower, auto_topics: AutoTopics, snapshots: Snapshots) -> None:
+    def __init__(
+        self,
+        clock: Clock,
+        channels: BrokerChannels,
+        metadata: MetadataFollower,
+        auto_topics: AutoTopics,
+        snapshots: Snapshots,
+        unexpected: UnexpectedErrors,
+    ) -> None:
         self.catalog = Catalog()
         self.snapshots = snapshots
         self._clock = clock
         self._channels = channels
         self._metadata = metadata
         self._auto_topics = auto_topics
+        self._unexpected = unexpected
         self._is_snapshot_read = self._is_archive_asked = False
         self._compared: dict[int, LeaderEpoch] = {}  # The leaders that are known to have the records of the catalog.
         self._next: asyncio.Future[str | None] | None = None  # The sync that has not begun yet. Its result is its error.
@@ -70,6 +80,8 @@ class MetadataTopic:
                 problem = ""
             except RaftlogError as error:
                 problem = str(error)
+            except Exception as error:
+                problem = self._unexpected.note(f"reading {REMOTE_METADATA_TOPIC}", error)
             finally:
                 asked.set_result(problem or None)
 

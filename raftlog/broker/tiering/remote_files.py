@@ -22,6 +22,7 @@ from raftlog.slices import in_slices
 
 READ_TIMEOUT_MS: Final = 60_000  # For one block. A store that hangs must not keep its loads for ever.
 READING: Final = "reading from the archive"
+RECHECKING: Final = "checking whether the archive can be read again"
 
 
 class Source(NamedTuple):
@@ -46,7 +47,7 @@ class RemoteFiles:
         self._archive = archive
         self.cache = Cache(archive.settings.archive_cache_bytes)
         self._failed: tuple[Source, str, int] | None = None  # The segment, the suffix and the position of the last read, if it has failed.
-        self._rechecking = OccasionalWork(self._recheck, "checking whether the archive can be read again")
+        self._rechecking = OccasionalWork(partial(archive.unexpected.lasting, self._recheck, RECHECKING), RECHECKING)
 
     async def close(self) -> None:
         await self._rechecking.close()

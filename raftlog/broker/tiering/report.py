@@ -31,6 +31,7 @@ def report(tiering: Tiering) -> Generator[None, None, ArchiveReport]:
             offset_bytes = log.segments.size_bytes / max(1, log.log_end_offset - log.segments.bases[0])
             paces[os.path.dirname(os.path.abspath(log.directory))] += tier.committed.offsets_per_s() * offset_bytes
         yield
+    unexpected = (Problem(kinds.UNEXPECTED, work, error) for work, error in archive.unexpected.recent().items())
     return ArchiveReport(
         url=settings.archive_url,
         interval_ms=settings.archive_interval_ms,
@@ -38,7 +39,7 @@ def report(tiering: Tiering) -> Generator[None, None, ArchiveReport]:
         unarchived_ms=status.unarchived_ms,
         state_behind_ms=tiering.keeper.behind_ms(),
         late=tuple(Late(str(each.name), each.unarchived_ms, each.is_held) for each in late[: kinds.ITEMS_MAX]),
-        problems=tuple(sorted((Problem(_kind_of(work), work, error) for work, error in archive.problems.items()), key=_is_narrow)),
+        problems=(*unexpected, *sorted((Problem(_kind_of(work), work, error) for work, error in archive.problems.items()), key=_is_narrow)),
         strays=tuple(
             Stray(str(each.name), each.strays.segment_count, each.strays.first_key) for each in status.partitions if each.strays.segment_count
         ),

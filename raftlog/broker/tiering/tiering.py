@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable, Collection, Generator, Iterable
 from contextlib import suppress
 from typing import Final
 
-from raftlog.background import BackgroundTasks, lasting
+from raftlog.background import BackgroundTasks
 from raftlog.broker.cluster.auto_topics import AutoTopics
 from raftlog.broker.cluster.broker_channels import BrokerChannels
 from raftlog.broker.cluster.controller_channel import ControllerRequests
@@ -32,6 +32,7 @@ from raftlog.broker.tiering.schemas import SchemasFirst
 from raftlog.broker.tiering.snapshots import Snapshots
 from raftlog.broker.tiering.status import status_of
 from raftlog.broker.tiering.tier import Tier, remote_name
+from raftlog.broker.tiering.unexpected import UnexpectedErrors
 from raftlog.broker.tiering.uploads import Uploads
 from raftlog.config.node import Settings
 from raftlog.core.tiering.catalog import Catalog
@@ -71,10 +72,19 @@ class Tiering:
         """Raises ConfigError if the store can't be opened with these settings."""
         store = open_store(settings) if environment.store is None else environment.store(settings.archive_url)
         self.channels = BrokerChannels(environment, settings, metadata, client_id=f"raftlog-archive-{settings.node_id}")
-        claim = Claim(store, cluster_id, clock=environment.clock, settings=settings, metadata=metadata, is_cut_off=lambda: replicas.is_cut_off)
+        unexpected = UnexpectedErrors(environment.clock)
+        claim = Claim(
+            store,
+            cluster_id,
+            clock=environment.clock,
+            settings=settings,
+            metadata=metadata,
+            is_cut_off=lambda: replicas.is_cut_off,
+            unexpected=unexpected,
+        )
         snapshots = Snapshots(environment.files, store, claim, lambda: (logs.online or logs.directories)[0].path)
-        topic = MetadataTopic(environment.clock, self.channels, metadata, auto_topics, snapshots)
-        self.archive = Archive(environment, settings, store, claim, topic)
+        topic = MetadataTopic(environment.clock, self.channels, metadata, auto_topics, snapshots, unexpected)
+        self.archive = Archive(environment, settings, store, claim, topic, unexpected)
         self.files = RemoteFiles(self.archive)
         self._tiers: dict[Partition, Tier] = {}
         schemas = SchemasFirst(self.archive, metadata)
@@ -95,6 +105,7 @@ class Tiering:
         return self._tiers.values()
 
     def start(self) -> None:
+        lasting = self.archive.unexpected.lasting
         self._background.spawn(lasting(self._run, "tiered storage"))
         self._background.spawn(lasting(self.copies.run, "looking for partitions to copy to the archive"))
         if not self.archive.settings.archive_read_only:
@@ -111,7 +122,11 @@ class Tiering:
             if number % PARTITIONS_PER_SLICE == 0:
                 yield
         return Status(
-            partitions=tuple(partitions), problems=dict(archive.problems), copies=archive.copies, fetches=archive.fetches, deletes=archive.deletes
+            partitions=tuple(partitions),
+            problems=archive.problems | archive.unexpected.recent(),
+            copies=archive.copies,
+            fetches=archive.fetches,
+            deletes=archive.deletes,
         )
 
     async def finish(self) -> None:
@@ -256,6 +271,8 @@ class Tiering:
         except (StorageError, KafkaStorageError) as error:
             if tier.partition.log is log:
                 self._disk_failed(tier.partition, error)
+        except Exception as error:
+            archive.unexpected.note(kind, error)
         finally:
             self._busy.discard((kind, tier))
             tier.retries[kind] = (failure_count, archive.retry_ms(failure_count))

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple, TypeAlias
 
 from raftlog.ids import REMOTE_METADATA_TOPIC
-from raftlog.protocol.archive_report import CLAIM, DAMAGE, OUTAGE, PARTITION, TOPIC, ArchiveReport, Problem
+from raftlog.protocol.archive_report import CLAIM, DAMAGE, OUTAGE, PARTITION, TOPIC, UNEXPECTED, ArchiveReport, Problem
 from raftlog.text.display import counted, duration_text, size_text
 
 from ..facts import Facts
@@ -41,6 +41,11 @@ ADVICE: Final = {
         "The broker reports this until it can read that part, or is restarted.",
     ),
     PARTITION: _Advice("can't use the archive for a partition", "The other partitions continue."),
+    UNEXPECTED: _Advice(
+        "had an unexpected error in the archive",
+        "The work is tried again, and the archive may fall behind. This is a fault of raftlog: please report it, with the traceback in the "
+        "broker's log. The broker shows it for ten minutes after its last occurrence.",
+    ),
     TOPIC: _Advice(
         f"can't use {REMOTE_METADATA_TOPIC}",
         "Nothing is uploaded or deleted meanwhile. The topic needs a leader and two replicas in sync.",
@@ -107,7 +112,7 @@ def _problems(reports: Reports) -> Iterator[Finding]:
     outages = {problem.error for report in reports.values() for problem in report.problems if problem.kind == OUTAGE}
     for node, report in reports.items():
         for problem in report.problems:
-            kind = problem.kind if problem.kind in ADVICE and problem.error not in outages else OUTAGE
+            kind = problem.kind if problem.kind == UNEXPECTED or (problem.kind in ADVICE and problem.error not in outages) else OUTAGE
             found[kind, problem.work if kind in (DAMAGE, PARTITION) else ""].setdefault(node, problem)
     for (kind, _), problems in found.items():
         first = next(iter(problems.values()))
@@ -171,4 +176,4 @@ def _subjects(nodes: list[int]) -> tuple[str, ...]:
 
 
 def _time_text(time_ms: int) -> str:
-    return duration_text(time_ms / 1000)
+    return f"{time_ms}ms" if time_ms < 1000 else duration_text(time_ms / 1000)

@@ -131,7 +131,7 @@ def figures(cluster: Cluster) -> dict[str, float]:
 
 
 def test_the_doctor_and_the_metrics_follow_an_outage(cluster: Cluster, tmp_path: Path) -> None:
-    findings_until(cluster, f"the archive {tmp_path / 'archive'} is up to date (archive.interval.ms is 0s)\nend")
+    findings_until(cluster, f"the archive {tmp_path / 'archive'} is up to date (archive.interval.ms is 500ms)\nend")
     found = figures(cluster)
     assert found["remote_log_size_bytes"] > 1000 * COUNT and found["remote_copy_bytes_total"] >= found["remote_log_size_bytes"]
     assert (found["remote_log_metadata_count"] >= 4, found["remote_copy_lag_segments"]) == (True, 0)
@@ -142,7 +142,7 @@ def test_the_doctor_and_the_metrics_follow_an_outage(cluster: Cluster, tmp_path:
         found = figures(cluster)
         assert found["archive_unarchived_age_seconds"] > found["archive_interval_seconds"]
         assert found["archive_problems"] and found["remote_copy_lag_segments"] >= 3 and found["remote_copy_lag_bytes"] > 9000
-    findings_until(cluster, "is up to date (archive.interval.ms is 0s)\nend")
+    findings_until(cluster, "is up to date (archive.interval.ms is 500ms)\nend")
 
 
 def test_the_doctor_names_an_open_transaction_and_a_damaged_object(cluster: Cluster, tmp_path: Path) -> None:

@@ -377,6 +377,12 @@ def test_the_archive_is_mentioned_only_if_there_is_one_or_must_be() -> None:
     assert list(archive_notes(facts)) == ["the archive /a lacks at most the last 42s, not counting broker 3 (archive.interval.ms is 5m 0s)"]
 
 
+def test_an_unexpected_error_of_the_archive_is_not_taken_for_an_outage() -> None:
+    problems = tuple(Problem(kind, "uploading", "unexpected KeyError: 1") for kind in ("unexpected", "outage"))
+    findings = examine(changed(archives=dict.fromkeys((1, 2, 3), ArchiveReport(url="/a", interval_ms=100, problems=problems))))
+    assert any("had an unexpected error in the archive: uploading failed: unexpected KeyError" in finding.text for finding in findings)
+
+
 def test_the_report_on_the_archive_fits_a_string_of_the_protocol() -> None:
     text = ArchiveReport(url="\0" * 9000, interval_ms=1, problems=(Problem("outage", "w" * 300, "\0" * 9000),) * 100).format()
     assert len(text.encode()) < 2**15 and ArchiveReport.parse(text).problems
