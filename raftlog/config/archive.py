@@ -82,7 +82,7 @@ class ArchiveSettings(StreamsSettings):
     remote_log_manager_fetch_max_bytes_per_second: Long = setting(
         _NO_LIMIT, "The limit of a broker's reads from the archive.", _CLUSTER_WIDE, minimum=1
     )
-    rlmm_config_remote_log_metadata_topic_num_partitions: int = setting(1, "The partitions of __remote_log_metadata.", minimum=1)
+    rlmm_config_remote_log_metadata_topic_num_partitions: int = setting(1, "The partitions of __remote_log_metadata.", minimum=1, maximum=10_000)
     rlmm_config_remote_log_metadata_topic_replication_factor: Short = setting(
         3, "The replicas of __remote_log_metadata, if there are so many machines.", minimum=1
     )

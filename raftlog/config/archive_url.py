@@ -43,7 +43,10 @@ def parse_url(text: str) -> Bucket | str:
     if kind == "file":
         if host not in ("", "localhost") or not path:
             raise ConfigError("archive.url must have three slashes before a directory, as in file:///mnt/archive")
-        return _directory(unquote(path if re.match("[A-Za-z]:/", path) else f"/{path}"))
+        try:
+            return _directory(unquote(path if re.match("[A-Za-z]:/", path) else f"/{path}", errors="strict"))
+        except UnicodeDecodeError:
+            raise ConfigError("the %-escapes in archive.url must be UTF-8") from None
     prefix = path.removesuffix("/")
     if not _BUCKET.fullmatch(host):
         raise ConfigError("archive.url must have the name of a bucket after s3://. The server belongs in archive.s3.endpoint")
@@ -55,6 +58,8 @@ def parse_url(text: str) -> Bucket | str:
 def _directory(path: str) -> str:
     if not _ABSOLUTE.match(path) or _CONTROL.search(path):
         raise ConfigError(f"archive.url must be {_FORMS}. In a .properties file, write / or \\\\ for each backslash")
+    if path.rstrip("/\\")[-1:].isspace():
+        raise ConfigError("the directory of the archive must not end with a space, because a setting loses that")
     return path
 
 

@@ -15,6 +15,7 @@ from .node_files import check_path, edit_properties, found_cluster_id, log_direc
 
 if TYPE_CHECKING:
     from raftlog.config.node import Settings
+    from raftlog.environment import ObjectStore
 
 URL: Final = "archive.url"
 S3: Final = "s3://"
@@ -75,7 +76,7 @@ def store_settings(text: str, overrides: Mapping[str, str], *, tell: Callable[[s
 
 
 def _with_absolute_paths(settings: Mapping[str, str]) -> dict[str, str]:
-    return {name: os.path.abspath(value) if name.endswith(".location") and value else value for name, value in settings.items()}
+    return {name: os.path.abspath(os.path.expanduser(value)) if name.endswith(".location") and value else value for name, value in settings.items()}
 
 
 def _from_variables(given: Mapping[str, str]) -> dict[str, str]:
@@ -154,12 +155,17 @@ async def _why_unusable(settings: Settings, cluster_id: str | None) -> str | Non
             async for stored in store.list(""):
                 if not stored.key.startswith((".", "lost+found/")):
                     return f"{url} is not empty: it has {stored.key}. Give the archive an empty place, such as {url}/raftlog-archive"
-        key = f".check-{os.urandom(8).hex()}"
-        await store.create(key, b"check")
-        await store.delete([key])
+        await check_writable(store)
         return None
     finally:
         await store.close()
+
+
+async def check_writable(store: ObjectStore) -> None:
+    """Write and delete an object. Raises StoreError."""
+    key = f".check-{os.urandom(8).hex()}"
+    await store.create(key, b"check")
+    await store.delete([key])
 
 
 class ArchiveChange(NamedTuple):

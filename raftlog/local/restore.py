@@ -29,7 +29,7 @@ from raftlog.core.metadata.image import MetadataImage
 from raftlog.core.tiering.owners import ALL_BROKERS, Link
 from raftlog.core.tiering.state import State, is_carried
 from raftlog.environment import ObjectStore
-from raftlog.errors import RaftlogError
+from raftlog.errors import ConfigError, RaftlogError, StoreError
 from raftlog.ids import REMOTE_METADATA_TOPIC
 from raftlog.quorum.disk.snapshots import write_bootstrap_checkpoint
 from raftlog.restore.expiry import ExpiredTopic, expired_text, expired_topics, expiry_notices, keeping_all
@@ -43,7 +43,7 @@ from raftlog.storage.archived_cluster import read_owner, read_state, take_over
 from raftlog.storage.stores.opening import open_store
 from raftlog.text.display import counted, duration_text
 
-from .archive_options import ANY_NODE, URL, settings_of_store, store_settings
+from .archive_options import ANY_NODE, URL, check_writable, settings_of_store, store_settings
 from .node_files import FOLDER, cluster_settings, found_cluster_id, read_properties
 from .restore_files import READ_ONLY, RestoreOptions, check_outside, filling, prepare_nodes
 from .restored_access import Access, was_closed, without_access
@@ -147,7 +147,12 @@ class _Restorer:
         options = self._options
         if options.insecure or not (options.secure or options.security is not None or was_closed(state)):
             return None
-        return Access.create((self._folder if options.dry_run else options.directory) / FOLDER, former=options.security)
+        try:
+            return Access.create((self._folder if options.dry_run else options.directory) / FOLDER, former=options.security)
+        except ConfigError as error:  # A package is missing.
+            if options.secure or options.security is not None:
+                raise
+            raise ClientError(f"the former cluster was closed, and only --insecure restores it without TLS; {error}") from None
 
     def _access_notices(self, state: State, access: Access | None) -> list[str]:
         options = self._options
@@ -170,6 +175,11 @@ class _Restorer:
         return survey, make_plan(survey, remote_metadata, generation=generation, now_ms=self._environment.clock.wall_ms())
 
     def _take_over(self, cluster_id: str, first_seen: Link) -> Link:
+        try:
+            self._run(check_writable(self._store))
+        except StoreError as error:
+            advice = "Nothing was taken over. Give this user write access, or restore with --read-only"
+            raise ClientError(f"the archive can't be written: {error}. {advice}") from None
         environment, silence_ms = self._environment, _silence_ms(first_seen)
         age_ms = max(0, environment.clock.wall_ms() - first_seen.written_ms)
         if age_ms < silence_ms:

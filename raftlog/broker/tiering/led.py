@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import enum
 import math
+import re
 from collections.abc import Mapping
 from fnmatch import fnmatchcase
+from functools import lru_cache
 
 from raftlog.broker.replication.partition import Partition
 from raftlog.broker.replication.replicas import ReplicaManager
@@ -29,7 +31,13 @@ def is_excluded(topic: TopicName, settings: Settings) -> bool:
     """Only its exact name excludes a topic of coordinators or of schemas, so that `*` leaves those in the archive."""
     if topic in INTERNAL_TOPICS or topic in settings.archive_schemas_topics:
         return topic in settings.archive_exclude_topics
-    return any(fnmatchcase(topic, pattern) for pattern in settings.archive_exclude_topics)
+    return any(part in topic and fnmatchcase(topic, pattern) for part, pattern in _with_literals(settings.archive_exclude_topics))
+
+
+@lru_cache(maxsize=4)
+def _with_literals(patterns: tuple[str, ...]) -> list[tuple[str, str]]:
+    """Return each pattern with a string that all its matches contain. Compiling 3,000 patterns instead held the event loop for 100 ms."""
+    return [(max(re.split("[*?]", pattern.partition("[")[0]), key=len), pattern) for pattern in patterns]
 
 
 class Led:

@@ -10,6 +10,7 @@ import asyncio
 import contextlib
 import os
 import re
+import sys
 from collections.abc import AsyncIterable, AsyncIterator, Callable, Sequence
 from functools import partial
 from pathlib import Path
@@ -50,6 +51,9 @@ class DirectoryStore:
             return await self._threads.run(partial(self._in_root, action))
         except OSError as error:
             raise StoreError(f"{os.path.join(self._name, key)}: {error.strerror or error}") from None
+        except UnicodeError:
+            fix = "set PYTHONUTF8=1, or a locale with UTF-8"
+            raise StoreError(f"the path {self._name!a} does not fit the encoding {sys.getfilesystemencoding()} of this process: {fix}") from None
 
     def _in_root(self, action: Callable[[], _Result]) -> _Result:
         """Whatever `action` has found or missed, it counts only if the root is there afterwards."""

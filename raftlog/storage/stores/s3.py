@@ -114,14 +114,14 @@ class S3Store:
         if status is None and code is None:
             system = re.search(r'Os \{\s+code: [0-9]+,\s+kind: \w+,\s+message: "([^"]{1,100})"', text)
             cause = next((words for mark, words in _CAUSES.items() if mark in text), system[1] if system else "it gave no valid answer")
-            return StoreError(f"{where}: the request to the server failed: {cause}")
+            return StoreError(f"{where}: the request to the server failed: {cause}{_proxy_hint(self._endpoint)}")
         number = int(status[1]) if status else 0
         if code and code[1] == "NoSuchKey":  # A bare 404 may come from a proxy, or from another server.
             return ObjectMissing(f"{where} is missing")
         answer = " ".join(found[1] for found in (status, code) if found)
         name = code[1] if code else ""
         hint = _HINTS.get(name) or _HINTS.get(number)
-        error = _Answered(f"{where}: the server answered {answer}" + (f"; {hint}" if hint else ""))
+        error = _Answered(f"{where}: the server answered {answer}" + (f"; {hint}" if hint else "") + ("" if code else _proxy_hint(self._endpoint)))
         error.status, error.code = number, name
         return error
 
@@ -269,6 +269,12 @@ class S3Store:
             await asyncio.wait(self._uploads, timeout=ABORT_S_MAX)
         for upload in tuple(self._uploads):
             upload.cancel()
+
+
+def _proxy_hint(endpoint: str) -> str:
+    """Name the variable with which obstore may have used a proxy. Its value may contain a password."""
+    names = [name for kind in (endpoint.partition(":")[0], "all") for name in (f"{kind}_proxy", f"{kind.upper()}_PROXY") if os.environ.get(name)]
+    return f"; the request went to the proxy in the variable {names[0]}, unless no_proxy names the server" if names else ""
 
 
 async def _chained(first: list[Buffer], rest: AsyncIterator[Buffer]) -> AsyncIterator[Buffer]:

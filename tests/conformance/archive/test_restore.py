@@ -26,7 +26,7 @@ from raftlog.core.metadata import records as r
 from raftlog.core.tiering import owners, state
 from raftlog.core.tiering.catalog import SNAPSHOT_FILE, Catalog
 from raftlog.core.tiering.envelope import pack, unpack
-from raftlog.errors import StoreError
+from raftlog.errors import ConfigError, StoreError
 from raftlog.ids import REMOTE_METADATA_TOPIC, parse_uuid
 from raftlog.local.node_files import read_properties
 from raftlog.local.ports import free_ports
@@ -248,6 +248,19 @@ def test_a_late_restore_deletes_no_records_unless_it_is_told_to(archive: Path, t
         assert [each["topic"] for each in restore(archive, "--dir", new, "--nodes", 1, "--keep-expired")["expired_topics"]] == ["orders"]
     own = {each.name: each.value for each in first_records_in(new) if isinstance(each, r.ConfigRecord) and each.resource_name == "orders"}
     assert (own["retention.ms"], own["local.retention.ms"]) == ("-1", "604800000")
+
+
+def test_an_archive_that_cannot_be_written_needs_a_rehearsal(archive: Path, tmp_path: Path) -> None:
+    with mock.patch("raftlog.storage.stores.drafts.Draft.write", side_effect=PermissionError(13, "Permission denied")):
+        error = restore(archive, "--dir", tmp_path / "new", "--nodes", 1, status=1)
+    assert "Permission denied" in error and "--read-only" in error and "repeat" not in error
+
+
+def test_without_cryptography_a_closed_cluster_needs_insecure(archive: Path) -> None:
+    rewrite_state(archive, settings={"authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer"})
+    with mock.patch("raftlog.local.authority.Authority.create", side_effect=ConfigError("needs the package cryptography")):
+        error = restore(archive, "--dry-run", status=1)
+        assert "--insecure" in error and "cryptography" in error and not restore(archive, "--dry-run", "--insecure")["secure"]
 
 
 def test_a_damaged_newest_state_is_a_loss(archive: Path, tmp_path: Path) -> None:

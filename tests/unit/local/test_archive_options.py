@@ -1,4 +1,4 @@
-"""The option `--archive`: what it writes, and what it refuses. Only the last test starts a node."""
+"""The option `--archive`: what it writes, and what it refuses. Only one test starts a node."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from raftlog.client.errors import ClientError
 from raftlog.client.session import Session
 from raftlog.core.tiering.owners import Link
 from raftlog.doctor.diagnosis import diagnose_directory
-from raftlog.local.archive_options import KEYS, NEW_CLUSTER, URL, settings_of_store
+from raftlog.local.archive_options import KEYS, NEW_CLUSTER, URL, settings_of_store, store_settings
 from raftlog.local.first_start import FirstStart
 from raftlog.local.joining import _copied_settings, add_node
 from raftlog.local.node_files import config_of, edit_properties, prepared_nodes, read_properties
@@ -188,3 +188,8 @@ def test_a_node_that_joins_inherits_the_archive(tmp_path: Path, monkeypatch: pyt
     with Cluster(nodes=1, settings=settings) as cluster, Brokers(Session(cluster.bootstrap_servers, timeout_s=60)) as brokers:
         node = add_node(brokers, tmp_path / "new", listener="127.0.0.1:1", overrides={"metrics.listener": "127.0.0.1:2"})
     assert read_properties(node.config).items() >= settings.items() and node.archive_problem is None
+
+
+def test_a_tilde_in_the_path_of_the_authorities_is_the_home() -> None:
+    given = {"archive.s3.credentials": "anonymous", "archive.s3.endpoint": "https://127.0.0.1:1", "archive.s3.ca.location": "~/ca.pem"}
+    assert Path(store_settings("s3://bucket/shop", given, tell=print)["archive.s3.ca.location"]) == Path.home() / "ca.pem"

@@ -11,12 +11,15 @@ import sys
 import threading
 import traceback
 from collections.abc import AsyncIterator, Iterator
+from fnmatch import fnmatchcase
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import pytest
 
+from raftlog.broker.tiering.led import is_excluded
 from raftlog.config.archive import ArchiveSettings
 from raftlog.config.archive_url import Bucket, absolute_url, parse_url
 from raftlog.config.loading import load
@@ -99,6 +102,8 @@ def test_urls(url: str, place: Bucket | str) -> None:
         *(("url", url, "absolute directory") for url in ("hunter2", "~/hunter2", "D:hunter2", "D:/a\thunter2", "s3:/hunter2", "id:hunter2@b")),
         *(("url", url, "name of a bucket") for url in ("s3://", "s3://hunter2:9000/b")),
         *(("url", url, "the prefix") for url in ("s3://b/../hunter2", "s3://b//hunter2", "s3://b/hunter2 x")),
+        *(("url", url, "end with a space") for url in ("/hunter2 /", "file:///hunter2%20", "file:///hunter2%C2%A0")),
+        ("url", "file:///hunter2%ff", "must be UTF-8"),
         ("url", "gs://id:hunter2@b", "not gs://"),
         ("url", "file://hunter2/x", "three slashes"),
         *(("s3.endpoint", url, "no user, password or query") for url in ("https://id:hunter2@host", "https://host/?hunter2")),
@@ -247,3 +252,34 @@ def test_a_missing_extra_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delitem(sys.modules, "raftlog.storage.stores.s3", raising=False)
     with pytest.raises(ConfigError, match=r"^an archive in a bucket needs the package obstore; install it with: .*\[s3\]"):
         open_url("s3://bucket", KEYS | {"archive.s3.endpoint": "http://127.0.0.1:1"})
+
+
+@pytest.mark.parametrize("name", ["http_proxy", "ALL_PROXY"])
+def test_an_error_names_the_variable_of_a_proxy(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    for other in [each for each in os.environ if each.lower().endswith("_proxy")]:
+        monkeypatch.delenv(other)
+    with serving() as server, serving() as proxy:
+        monkeypatch.setenv(name, proxy.url)
+        proxy.refusal = 403
+        with pytest.raises(StoreError, match=f"the proxy in the variable {name}"):
+            put(server.url, KEYS)
+        monkeypatch.setenv("no_proxy", "127.0.0.1")
+        put(server.url, KEYS)
+
+
+def test_a_path_that_the_locale_cannot_encode_is_an_outage(tmp_path: Path) -> None:
+    unencodable = UnicodeEncodeError("ascii", "ä", 0, 1, "ordinal not in range(128)")
+    with mock.patch("raftlog.storage.stores.directory.open_file", side_effect=unencodable), pytest.raises(StoreError, match="PYTHONUTF8=1"):
+        asyncio.run(open_url(str(tmp_path)).get("a"))
+
+
+def test_too_many_partitions_for_the_remote_metadata_are_refused() -> None:
+    with pytest.raises(ConfigError, match=r"num\.partitions"):
+        load(overrides=NODE | {"rlmm.config.remote.log.metadata.topic.num.partitions": str(2**31 - 1)})
+
+
+def test_only_patterns_that_may_match_are_compiled() -> None:
+    settings = load(overrides=NODE | {"archive.exclude.topics": ",".join([*(f"team{number}-*" for number in range(3000)), "[ab]?c", "*[!x]z"])})
+    with mock.patch("raftlog.broker.tiering.led.fnmatchcase", wraps=fnmatchcase) as matching:
+        assert [is_excluded(topic, settings) for topic in ("team2999-a", "bxc", "yz", "xz")] == [True, True, True, False]
+    assert matching.call_count < 10
