@@ -45,7 +45,7 @@ from raftlog.text.display import counted, duration_text
 
 from .archive_options import ANY_NODE, URL, check_writable, settings_of_store, store_settings
 from .node_files import FOLDER, cluster_settings, found_cluster_id, read_properties
-from .restore_files import READ_ONLY, RestoreOptions, check_outside, filling, prepare_nodes
+from .restore_files import READ_ONLY, RestoreOptions, check_outside, filling, ignores_case, prepare_nodes
 from .restored_access import Access, was_closed, without_access
 
 __all__ = ["Restore", "RestoreOptions", "restore_cluster"]
@@ -169,6 +169,9 @@ class _Restorer:
             more = f"; and {counted(len(losses) - LOSSES_NAMED_MAX, 'other problem')}" if len(losses) > LOSSES_NAMED_MAX else ""
             advice = "Put missing objects back, or restore the rest with --accept-loss. --dry-run shows where each partition would begin and end"
             raise ClientError(f"the archive is incomplete: {'; '.join(losses[:LOSSES_NAMED_MAX])}{more}. {advice}")
+        if (twins := survey.chosen.twins()) and not self._options.dry_run and ignores_case(self._folder):
+            problem = f"the disk of {self._options.directory} ignores case, so it can't have both the topics {' and '.join(twins)}"
+            raise ClientError(f"{problem}. Choose another disk, or leave one of them out with --topic")
         for name, level in survey.state.image.features.items():
             check_level(r.FeatureLevelRecord(name=name, feature_level=level))
         _numbers(survey, generation)
@@ -184,7 +187,7 @@ class _Restorer:
         age_ms = max(0, environment.clock.wall_ms() - first_seen.written_ms)
         if age_ms < silence_ms:
             used = f"the cluster {first_seen.cluster_id} has used this archive {duration_text(age_ms / 1000)} ago, and may still be running"
-            wait = f"Waiting {duration_text((silence_ms - age_ms) / 1000)} to find out; --yes skips that"
+            wait = f"Waiting {duration_text(max(1, (silence_ms - age_ms) / 1000))} to find out; --yes skips that"
             self._on_progress(Progress(f"{used}. {'It loses the archive now' if self._options.yes else wait}"))
         if not self._options.yes:
             self._run(self._check_unused(first_seen, wait_ms=silence_ms - age_ms))

@@ -138,6 +138,12 @@ def filling(directory: Path) -> Iterator[Path]:
         sync_directory(str(directory))
 
 
+def ignores_case(folder: Path) -> bool:
+    """Return True if the disk of the folder for downloads does. Raises OSError."""
+    (folder / "case").touch()
+    return (folder / "CASE").exists()
+
+
 def prepare_nodes(options: RestoreOptions, directory: Path, settings: Mapping[str, str], *, is_secure: bool) -> Prepared:
     """Write the files of nodes without data. A secure cluster has its folder `security` already. Raises ClientError, ConfigError, OSError."""
     configs = [config_of(directory, number) for number in options.node_ids]

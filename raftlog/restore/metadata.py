@@ -78,7 +78,7 @@ def place(topics: Iterable[NewTopic], nodes: Sequence[NodeId]) -> dict[TopicName
 def notices_of(image: MetadataImage, topics: Sequence[NewTopic], node_count: int) -> Iterator[str]:
     """Say what the new cluster does not take over as it was."""
     if fewer := sum(max(topic.factors) > node_count for topic in topics):
-        yield f"the replication factor of {counted(fewer, 'topic')} is lowered to {node_count}, the number of nodes"
+        yield f"the replication factor of {counted(fewer, 'topic')} is lowered to {node_count}, the number of nodes; internal topics count, too"
     common = image.configs.get((r.RESOURCE_BROKER, ""), EMPTY)
     if any(_fitted(configs, node_count).get(MIN_ISR_CONFIG) != configs.get(MIN_ISR_CONFIG) for configs in (common, *(each[3] for each in topics))):
         yield f"{MIN_ISR_CONFIG} is lowered to {node_count} where it was higher"

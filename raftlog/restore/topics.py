@@ -45,6 +45,11 @@ class Chosen:
     epoch_max: int = 0
     notices: list[str] = field(default_factory=list)
 
+    def twins(self) -> tuple[TopicName, TopicName] | None:
+        """Return two topics whose names differ only in case. On a disk that ignores case, their logs would have one directory."""
+        first: dict[str, TopicName] = {}
+        return next(((other, name) for name in self.topics if (other := first.setdefault(name.lower(), name)) != name), None)
+
     def add(self, topic: Topic, configs: Mapping[str, str]) -> None:
         partitions = [topic.partitions[index] for index in sorted(topic.partitions)]
         self.topics[topic.name] = NewTopic(topic.name, topic.topic_id, tuple(len(each.target_replicas) for each in partitions), configs)
@@ -95,6 +100,8 @@ def choose_topics(
         chosen.notices.append(f"--topic leaves out {counted(len(left_out), 'topic')}. Their records stay in the archive")
     for name in left_out:
         del chosen.topics[name]
+    if twins := chosen.twins():
+        chosen.notices.append(f"the topics {' and '.join(twins)} need disks that tell upper from lower case, unlike most on Windows and macOS")
     return chosen
 
 

@@ -50,7 +50,8 @@ class DirectoryStore:
         try:
             return await self._threads.run(partial(self._in_root, action))
         except OSError as error:
-            raise StoreError(f"{os.path.join(self._name, key)}: {error.strerror or error}") from None
+            hint = "; only the user of the brokers has access to an archive's files" if isinstance(error, PermissionError) else ""
+            raise StoreError(f"{os.path.join(self._name, key)}: {error.strerror or error}{hint}") from None
         except UnicodeError:
             fix = "set PYTHONUTF8=1, or a locale with UTF-8"
             raise StoreError(f"the path {self._name!a} does not fit the encoding {sys.getfilesystemencoding()} of this process: {fix}") from None

@@ -253,7 +253,7 @@ def test_a_late_restore_deletes_no_records_unless_it_is_told_to(archive: Path, t
 def test_an_archive_that_cannot_be_written_needs_a_rehearsal(archive: Path, tmp_path: Path) -> None:
     with mock.patch("raftlog.storage.stores.drafts.Draft.write", side_effect=PermissionError(13, "Permission denied")):
         error = restore(archive, "--dir", tmp_path / "new", "--nodes", 1, status=1)
-    assert "Permission denied" in error and "--read-only" in error and "repeat" not in error
+    assert "Permission denied" in error and "the user of the brokers" in error and "--read-only" in error and "repeat" not in error
 
 
 def test_without_cryptography_a_closed_cluster_needs_insecure(archive: Path) -> None:
@@ -261,6 +261,19 @@ def test_without_cryptography_a_closed_cluster_needs_insecure(archive: Path) -> 
     with mock.patch("raftlog.local.authority.Authority.create", side_effect=ConfigError("needs the package cryptography")):
         error = restore(archive, "--dry-run", status=1)
         assert "--insecure" in error and "cryptography" in error and not restore(archive, "--dry-run", "--insecure")["secure"]
+
+
+def test_a_disk_that_ignores_case_is_refused_for_names_that_differ_only_in_it(archive: Path, tmp_path: Path) -> None:
+    state_of_one = {"replicas": (1,), "isr": (1,), "leader": 1, "leader_epoch": 0, "partition_epoch": 0}
+    rewrite_state(
+        archive, r.TopicRecord(name="Prices", topic_id=UUID(int=77)), r.PartitionRecord(partition_id=0, topic_id=UUID(int=77), **state_of_one)
+    )
+    before, new = content_of(archive), tmp_path / "new"
+    assert "Prices and prices need disks" in str(restore(archive, "--dry-run")["notices"])
+    with mock.patch("raftlog.local.restore.ignores_case", return_value=True):
+        error = restore(archive, "--dir", new, "--nodes", 1, status=1)
+        assert "Prices and prices" in error and "--topic" in error and content_of(archive) == before
+        assert ends_of(restore(archive, "--dir", new, "--nodes", 1, "--topic", "prices")) == {"prices-0": (0, 20)}
 
 
 def test_a_damaged_newest_state_is_a_loss(archive: Path, tmp_path: Path) -> None:
