@@ -178,7 +178,7 @@ class Fencing:
         """Renew a session when a heartbeat arrives. Its decision may have to wait for others, for longer than the session lasts."""
         session = self._sessions.get(node_id)
         if session is not None and session.epoch == epoch:
-            session.contact_ms = self._clock.monotonic_ms()
+            session.contact_ms = session.request_ms = self._clock.monotonic_ms()
 
     def track(self, connection: Connection, node_id: NodeId, epoch: BrokerEpoch, answer: asyncio.Future[Any]) -> None:
         """Note that the heartbeats of this broker use this connection. `answer` is that to the latest."""
@@ -215,7 +215,10 @@ class Fencing:
 
         def check() -> None:
             session = self._sessions.get(node_id)
-            if session is None or session.epoch != epoch or session.connected > 0 or session.contact_ms > closed_ms:
+            if session is None or session.epoch != epoch or session.connected > 0 or session.request_ms > closed_ms:
+                return
+            if session.contact_ms > closed_ms:  # This controller has stood still since, so the broker gets more time.
+                self._fence_unless_reconnected(node_id, epoch)
                 return
             session.lost = True
             self._fence(node_id, f"its connection closed, and it did not reconnect within {RECONNECT_GRACE_MS} ms")

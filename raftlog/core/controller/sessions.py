@@ -37,6 +37,7 @@ class BrokerSession(Struct):
     epoch: BrokerEpoch
     contact_ms: int
     timeout_ms: int
+    request_ms: int = -1  # When its last request came. Unlike `contact_ms`, no pause of the controller moves it.
     connected: int = 0
     heard: bool = False  # This controller has had a request from the broker.
     gone: bool = False
@@ -59,7 +60,7 @@ class BrokerSessions:
         session = self._sessions.get(node_id)
         if session is None or session.epoch != epoch:
             session = self._sessions[node_id] = BrokerSession(epoch, now_ms, timeout_ms)
-        session.contact_ms = now_ms
+        session.contact_ms = session.request_ms = now_ms
         session.timeout_ms = timeout_ms
         session.incarnation_id = incarnation_id
         session.heard = True

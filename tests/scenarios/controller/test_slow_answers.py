@@ -6,9 +6,9 @@ import asyncio
 import itertools
 
 import pytest
-from controller_world import World
+from controller_world import FakeConnection, World
 
-from raftlog.controller.fencing import ANSWER_LATE_MS, RECONNECT_GRACE_MS
+from raftlog.controller.fencing import ANSWER_LATE_MS, PATIENCE_MS, RECONNECT_GRACE_MS
 from raftlog.testing.simulation import virtual_time
 
 
@@ -45,5 +45,27 @@ def test_a_heartbeat_counts_while_it_waits_for_other_decisions() -> None:
         assert not beats.done() and session.contact_ms == world.clock.monotonic_ms()
         await world.active.close()
         await beats
+
+    virtual_time.run(main())
+
+
+@pytest.mark.parametrize("is_dead", [False, True])
+def test_a_closed_connection_counts_although_the_controller_stands_still(is_dead: bool) -> None:
+    async def main() -> None:
+        world = World()
+        world.log.elect(world.controllers[1])
+        await world.up(1, 2)
+        world.brokers[2].connection.close()
+        await asyncio.sleep(0.001)
+        fencing = world.active._fencing
+        fencing._checked_ms -= 1000  # Its next check finds that it has not run for a second.
+        await asyncio.sleep(PATIENCE_MS / 1000)
+        session = fencing._sessions.get(2)
+        assert session is not None and not session.lost
+        if not is_dead:
+            world.brokers[2].connection = FakeConnection()
+            await world.heartbeat(world.brokers[2])
+        await asyncio.sleep(2 * RECONNECT_GRACE_MS / 1000)
+        assert session.lost is is_dead
 
     virtual_time.run(main())
