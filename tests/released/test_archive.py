@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from raftlog.core.tiering.catalog import Catalog
+from raftlog.core.tiering.catalog import SNAPSHOT_KEY, Catalog
 from raftlog.local.ports import free_ports
 from raftlog.local.restore import RestoreOptions, restore_cluster
 from raftlog.slices import at_once
@@ -31,5 +31,5 @@ def test_the_bucket_is_restored(tmp_path: Path) -> None:
 
 
 def test_the_snapshot_of_the_catalog() -> None:
-    (partition,) = at_once(Catalog.from_snapshot((SAMPLE / "raftlog-remote-segments").read_bytes())).partitions.values()
+    (partition,) = at_once(Catalog.from_snapshot((SAMPLE / "bucket" / SNAPSHOT_KEY).read_bytes())).partitions.values()
     assert (str(partition.name), [(each.start_offset, each.end_offset) for each in partition.finished]) == ("orders-0", [(0, 3), (3, 6)])
