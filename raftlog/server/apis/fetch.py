@@ -89,7 +89,7 @@ class FetchHandlers:
         except (FetchSessionIdNotFound, InvalidFetchSessionEpoch, FetchSessionTopicIdError) as error:
             return encode_fetch_response(context.api_version, context.correlation_id, (), error_code=error.code)
         if isinstance(fetched, SessionResponse):
-            if not has_quotas and may_repeat(context.api_version, request, fetched) and fetched.items[0][0] is targets[0]:
+            if not has_quotas and may_repeat(context.api_version, body, request, fetched) and fetched.items[0][0] is targets[0]:
                 connection.last_fetched = LastFetch(context, body, request, limits, targets[0], acls)
             return self._encode(context, request, fetched)
         context.cancel_on_close = type(fetched) is not ColdRead  # A client that has only closed its own side still gets records that exist.

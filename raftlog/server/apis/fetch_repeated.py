@@ -18,15 +18,16 @@ from raftlog.network.connection import RequestContext, Response
 from raftlog.protocol.fetch import RACKS_FROM, FetchRequest, FetchTemplate
 
 VERSION_MIN: Final = RACKS_FROM
+BODY_BYTES_MAX: Final = 1024  # A connection keeps a copy of its last fetch, also while it is idle.
 
 
-def may_repeat(version: int, request: FetchRequest, response: SessionResponse) -> bool:
+def may_repeat(version: int, body: memoryview, request: FetchRequest, response: SessionResponse) -> bool:
     """Return True if a consumer has asked for one partition and got a range of its file. The fetch has not opened or closed a session."""
     if len(response.items) != 1 or not isinstance(response.items[0][1].records, FileRange):
         return False
     is_one = len(request.topics) == 1 and len(request.topics[0][1]) == 1 and not request.forgotten
     keeps_session = request.session_epoch != INITIAL_EPOCH and request.session_id == response.session_id
-    return is_one and keeps_session and request.replica_id < 0 and version >= VERSION_MIN
+    return is_one and keeps_session and request.replica_id < 0 and version >= VERSION_MIN and len(body) <= BODY_BYTES_MAX
 
 
 class LastFetch:

@@ -43,13 +43,13 @@ class Consumer:
         self.session_id, self.epoch = 0, 0 if has_session else -1
         self.shortcuts = 0
 
-    async def fetch(self, offset: int, *, leader_epoch: int = 0, skipped_epochs: int = 0, correlation_id: int = 1) -> Any:
+    async def fetch(self, offset: int, *, leader_epoch: int = 0, skipped_epochs: int = 0, correlation_id: int = 1, rack: str = "") -> Any:
         asked = {"current_leader_epoch": leader_epoch, "partition_max_bytes": FETCH_BYTES}
         partitions = [{"partition": 0, "fetch_offset": offset, **asked}]
         if self.epoch == 0:
             partitions.append({"partition": 1, "fetch_offset": 0, **asked})
         topic = {"topic_id": TOPIC_ID} if self.version >= 13 else {"topic": "t"}
-        limits = {"max_wait": 0, "min_bytes": 1, "max_bytes": 1 << 20, "isolation_level": self.isolation}
+        limits = {"max_wait": 0, "min_bytes": 1, "max_bytes": 1 << 20, "isolation_level": self.isolation, "rack_id": rack}
         session = {"session_id": self.session_id, "session_epoch": self.epoch + skipped_epochs}
         frame = encode_request(
             ApiKey.FETCH, self.version, correlation_id, "c", {**limits, **session, "topics": [{**topic, "partitions": partitions}]}
@@ -111,6 +111,17 @@ def test_a_new_leader_epoch_fences_the_consumer(tmp_path: Path) -> None:
             consumer = await caught_up(Consumer(broker))
             broker.controller.change(0, leader=1)
             assert (await consumer.fetch(11)).responses[0].partitions[0].error_code == ErrorCode.fenced_leader_epoch
+
+    asyncio.run(main())
+
+
+def test_a_connection_keeps_no_large_request(tmp_path: Path) -> None:
+    async def main() -> None:
+        async with filled(tmp_path) as broker:
+            consumer = await caught_up(Consumer(broker))
+            for offset, rack, is_kept in ((11, "r" * 2000, False), (11, "r", True)):
+                assert (await consumer.fetch(offset, rack=rack)).responses[0].partitions[0].records
+                assert (consumer.connection.last_fetched is not None) == is_kept
 
     asyncio.run(main())
 
