@@ -19,29 +19,30 @@ Load: TypeAlias = Callable[[], Awaitable[tuple[Value, int]]]
 
 
 class Cache:
-    """Drops the entries that were not used for the longest time. A load waits only for others of its `lane`, which is the same for a key."""
+    """Drops the entries that were not used for the longest time. A load waits only for earlier ones of its `lane`, which is the same for a key."""
 
     def __init__(self, size_bytes_max: int) -> None:
         self.size_bytes = 0
         self.size_bytes_max = size_bytes_max
         self._entries: OrderedDict[Hashable, tuple[Any, int]] = OrderedDict()
         self._lanes: dict[str, dict[Hashable, asyncio.Task[Any]]] = defaultdict(dict)
+        self._places: dict[str, asyncio.Semaphore] = defaultdict(lambda: asyncio.Semaphore(LOADS_MAX))
 
     async def get(self, key: Hashable, load: Load[Value], *, lane: str = "") -> Value:
         """Return the value of a key, which is loaded if necessary. Raises StoreError."""
-        loads = self._lanes[lane]
-        while key not in self._entries and key not in loads and len(loads) >= LOADS_MAX:
-            await asyncio.wait(loads.values(), return_when=asyncio.FIRST_COMPLETED)
         value: Value
         if key in self._entries:
             self._entries.move_to_end(key)
             value = self._entries[key][0]
             return value
-        task = loads.get(key) or self._begin(key, load, lane)
+        task = self._lanes[lane].get(key) or self._begin(key, load, lane)
         await asyncio.wait([task])
         if task.cancelled():
             raise StoreError("this broker is stopping")
-        value = task.result()
+        try:
+            value = task.result()
+        finally:
+            del task  # Its error has this frame: the cycle would keep the blocks of all callers.
         return value
 
     def prefetch(self, key: Hashable, load: Load[Any], *, lane: str = "") -> None:
@@ -69,7 +70,8 @@ class Cache:
 
     async def _load(self, key: Hashable, load: Load[Value], lane: str) -> Value:
         try:
-            value, size_bytes = await load()
+            async with self._places[lane]:
+                value, size_bytes = await load()
         finally:
             del self._lanes[lane][key]
         while self._entries and self.size_bytes + size_bytes + ENTRY_BYTES > self.size_bytes_max:
