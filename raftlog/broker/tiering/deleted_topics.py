@@ -149,13 +149,13 @@ class DeletedTopics:
             except Refused:
                 raise
             except (ObjectDamaged, NewerFormat) as error:
-                problem = StoreError(f"{error}. Its topic stays in the archive until you delete that object and the topic's folders")
+                problem = f"{error}. Its topic stays in the archive until you delete that object and the topic's folders"
             except StoreError as error:  # The other topics do not wait for this one.
-                problem = error
+                problem = str(error)  # The error itself would be in a cycle with this frame, and keep the state.
             if count % ITEMS_PER_SLICE == 0:
                 await asyncio.sleep(0)
         if problem is not None:
-            raise problem
+            raise StoreError(problem)
 
     async def _tiered_partitions(self, state: State) -> dict[TopicId, list[RemoteName]]:
         """Return the partitions with remote segments of the topics that a state lacks."""
