@@ -30,7 +30,7 @@ from raftlog.server.authorization import guards
 from raftlog.server.authorization.items import Items
 from raftlog.server.dispatch.api import Api, Charge, answers
 
-SEARCHES_AT_ONCE_MAX: Final = 16  # Searches by time in the archive wait for it together.
+SEARCHES_AT_ONCE_MAX: Final = 64  # Of one request. Searches in the archive wait for it together.
 OFFSET_NOT_AVAILABLE_FROM: Final = 5  # The version of ListOffsets that introduced this error code. Older ones get LEADER_NOT_AVAILABLE.
 
 # The version of ListOffsets that introduced each special timestamp.
@@ -42,6 +42,7 @@ SPECIAL_TIMESTAMPS: Final[Mapping[int, int]] = {
     LATEST_TIERED_TIMESTAMP_MS: 9,
     EARLIEST_PENDING_UPLOAD_TIMESTAMP_MS: 11,
 }
+_ENDS: Final = (LATEST_TIMESTAMP_MS, EARLIEST_TIMESTAMP_MS, EARLIEST_LOCAL_TIMESTAMP_MS)  # These never need the archive.
 _NOWHERE: Final = TimestampedOffset(UNKNOWN_OFFSET, NO_TIMESTAMP, NO_LEADER_EPOCH)
 
 
@@ -72,17 +73,19 @@ class LogQueryHandlers:
             result = {"timestamp": found.timestamp_ms, "offset": found.offset, "leader_epoch": found.leader_epoch}
             return {"partition_index": item.partition_index, "error_code": code, **result}
 
-        topics = []
-        for topic in request.topics:
-            partitions: list[Mapping[str, Any]] = []
-            for start in range(0, len(topic.partitions), SEARCHES_AT_ONCE_MAX):
-                items = topic.partitions[start : start + SEARCHES_AT_ONCE_MAX]
-                if self._replicas.remote is not None and any(item.timestamp >= 0 for item in items):
-                    partitions += await asyncio.gather(*(answer(topic.name, item) for item in items))
-                else:
-                    partitions += [await answer(topic.name, item) for item in items]
-            topics.append({"name": topic.name, "partitions": partitions})
-        return {"topics": topics}
+        asked = [(topic.name, item) for topic in request.topics for item in topic.partitions]
+        unanswered, results = enumerate(asked), list[Mapping[str, Any]]([{}] * len(asked))
+        may_wait = self._replicas.remote is not None and any(item.timestamp not in _ENDS for _, item in asked)
+
+        async def search() -> None:
+            for index, (topic, item) in unanswered:
+                results[index] = await answer(topic, item)
+                if may_wait:
+                    await asyncio.sleep(0)
+
+        await (asyncio.gather(*(search() for _ in asked[:SEARCHES_AT_ONCE_MAX])) if may_wait else search())
+        in_order = iter(results)
+        return {"topics": [{"name": topic.name, "partitions": [next(in_order) for _ in topic.partitions]} for topic in request.topics]}
 
     async def _list_offset(self, version: int, request: Fields, partition: TopicPartition, item: Fields) -> TimestampedOffset:
         timestamp_ms = item.timestamp
