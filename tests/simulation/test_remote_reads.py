@@ -3,15 +3,58 @@
 from __future__ import annotations
 
 import asyncio
+import gc
+from collections.abc import Mapping
+from types import FrameType
+from unittest import mock
 
+import pytest
+
+from raftlog.broker.replication import remote_fetches
+from raftlog.broker.replication.fetch_service import Fetch, FetchService
+from raftlog.broker.replication.reads import Fetched, FetchLimits, FetchTarget
 from raftlog.broker.tiering.cache import LOADS_MAX
-from raftlog.broker.tiering.remote_files import READING
+from raftlog.broker.tiering.remote_files import READING, RemoteFiles
+from raftlog.broker.tiering.remote_logs import ArchivedLogs
+from raftlog.errors import ErrorCode
+from raftlog.protocol.batches import Record, encode_batch
+from raftlog.protocol.messages import ApiKey
 from raftlog.testing.simulation.memory_store import StoreFault
-from tests.simulation.cluster.tiering.scenes import BROKER_CONFIGS, TOPIC, Scene, on_stage
+from tests.simulation.cluster.tiering.scenes import BATCH_BYTES, BROKER_CONFIGS, T0, TOPIC, Scene, on_stage
+
+MIB = 2**20
 
 
 def is_read(method: str, key: str) -> bool:
     return method == "get" and key.startswith(TOPIC)
+
+
+def service(scene: Scene) -> FetchService:
+    return scene.cluster.nodes[1].broker.replicas._fetch_service
+
+
+async def fetch(scene: Scene, offsets: Mapping[int, int], *, size_bytes: int = MIB, total_bytes: int = 50 * MIB) -> list[Fetched]:
+    """Fetch without a connection, so that many fetches can run at the same time."""
+    targets = [FetchTarget(TOPIC, number, offset, size_bytes) for number, offset in offsets.items()]
+    found = service(scene).serve(Fetch(FetchLimits(wait_ms_max=0, size_bytes_min=1, size_bytes_max=total_bytes), targets, service(scene).resume))
+    return found if isinstance(found, list) else await found
+
+
+async def tiered(scene: Scene, count: int, *, value_bytes: int = 230, local_count: int = 0) -> None:
+    """Give each partition one batch. The first `count` have it only in the archive."""
+
+    async def write(numbers: range) -> None:
+        data = [{"index": number, "records": encode_batch([Record(0, T0, None, bytes(value_bytes))])} for number in numbers]
+        answer = await scene.ask_leader(ApiKey.PRODUCE, {"acks": -1, "timeout": 4500, "topic_data": [{"name": TOPIC, "partition_data": data}]})
+        assert not any(each.error_code for each in answer.responses[0].partition_responses)
+
+    await scene.create(partitions=count + local_count, max_message_bytes=2 * value_bytes, segment_bytes=2 * value_bytes + 1024)
+    await write(range(count))
+    for number in range(count):
+        await scene.until_remote(partition=number)
+    if local_count:
+        await scene.configure(local_retention_bytes=-2)
+        await write(range(count, count + local_count))
 
 
 @on_stage()
@@ -59,3 +102,156 @@ async def test_the_problem_of_a_read_lasts_as_long_as_its_cause_without_a_consum
         else:
             scene.store.set_fault(None)
         await scene.until(lambda: not problems)
+
+
+@pytest.mark.parametrize("fault", [None, StoreFault.DOWN, StoreFault.DAMAGES_READS])
+@on_stage()
+async def test_a_fetch_leaves_nothing_to_the_garbage_collector(scene: Scene, fault: StoreFault | None) -> None:
+    """The collector counts objects, not bytes, and so may leave gigabytes of responses."""
+    await tiered(scene, 2)
+    scene.store.set_fault(fault, only=lambda method, key: is_read(method, key) and key.endswith(".log"))
+    gc.collect()
+    gc.set_debug(gc.DEBUG_SAVEALL)
+    try:
+        assert bool((await fetch(scene, {0: 0, 1: 0}))[0].error_code) == bool(fault)
+        assert (await scene.offset(T0) != 0) == bool(fault)
+        gc.collect()
+        assert not [each for each in gc.garbage if isinstance(each, FrameType) and "broker" in each.f_code.co_filename]
+    finally:
+        gc.set_debug(0)
+        gc.garbage.clear()
+    scene.cluster.failures.clear()
+
+
+@pytest.mark.parametrize("total_bytes", [BATCH_BYTES, 50 * MIB])
+@on_stage()
+async def test_remote_and_local_partitions_take_turns_however_slow_a_read_is(scene: Scene, total_bytes: int) -> None:
+    async def slow(*args, **limits):
+        await asyncio.sleep(1)
+        return await read(*args, **limits)
+
+    await tiered(scene, 3, local_count=1)
+    read, counts = ArchivedLogs.read, dict.fromkeys((3, 0, 1, 2), 0)
+    with mock.patch.object(ArchivedLogs, "read", slow):
+        for _ in range(500):
+            asked = [number for number, count in counts.items() if number == 3 or not count]
+            found = await fetch(scene, dict.fromkeys(asked, 0), total_bytes=total_bytes)
+            assert 0 < sum(len(each.records) for each in found) <= total_bytes
+            for number, each in zip(asked, found, strict=True):
+                counts[number] += bool(each.records)
+            if all(counts.values()):
+                return
+    raise AssertionError(counts)
+
+
+@on_stage()
+async def test_remote_partitions_leave_room_for_local_ones_while_the_store_hangs(scene: Scene) -> None:
+    await tiered(scene, 2, local_count=1)
+    scene.store.set_fault(StoreFault.HANGS, only=is_read)
+    assert [bool(each.records) for each in await fetch(scene, {0: 0, 1: 0, 2: 0}, total_bytes=MIB)] == [False, False, True]
+
+
+@on_stage(archive_cache_bytes=16 * MIB)
+async def test_many_readers_are_served_in_order_and_those_that_have_left_hold_up_nobody(scene: Scene) -> None:
+    async def read(number: int) -> None:
+        while not (await fetch(scene, {number % 4: 0}, size_bytes=MIB + number))[0].records:
+            assert service(scene)._remote._held_bytes <= 8 * MIB
+        served.append(number)
+
+    await tiered(scene, 4)
+    scene.store.set_fault(StoreFault.SLOW, only=is_read)
+    served: list[int] = []
+    await asyncio.gather(*(fetch(scene, dict.fromkeys(range(4), 0), size_bytes=1000 + number) for number in range(50)))
+    async with asyncio.timeout(10):
+        await asyncio.gather(*map(read, range(100)))
+    assert all(abs(place - number) < 16 for place, number in enumerate(served))
+    await asyncio.sleep(remote_fetches.KEEP_MS / 1000 + 1)
+    assert not service(scene)._remote._reads and not service(scene)._remote._held_bytes
+
+
+@pytest.mark.parametrize(("count", "value_bytes"), [(1, 18 * MIB), (4, 5 * MIB)])
+@on_stage(archive_cache_bytes=16 * MIB)
+async def test_large_batches_are_read_once_from_a_slow_store(scene: Scene, count: int, value_bytes: int) -> None:
+    await tiered(scene, count, value_bytes=value_bytes)
+    scene.store.set_fault(StoreFault.SLOW, only=is_read)
+    offsets = dict.fromkeys(range(count), 0)
+    async with asyncio.timeout(60):
+        while offsets:
+            sizes = {number: len(each.records) for number, each in zip(offsets, await fetch(scene, offsets), strict=True)}
+            assert sum(sizes.values()) < 2 * value_bytes
+            offsets = {number: 0 for number, size in sizes.items() if not size}
+    assert scene.tiering().archive.fetches.size_bytes < count * (value_bytes + 2 * MIB)
+
+
+@on_stage()
+async def test_an_unexpected_error_of_a_read_is_answered_shown_and_logged_once(scene: Scene) -> None:
+    await tiered(scene, 1)
+    with mock.patch.object(RemoteFiles, "read", side_effect=MemoryError):
+        for _ in range(3):
+            assert (await asyncio.wait_for(fetch(scene, {0: 0}), 5))[0].error_code == ErrorCode.kafka_storage_error
+    assert (await fetch(scene, {0: 0}))[0].records
+    assert "MemoryError" in scene.tiering().archive.unexpected.recent()[READING]
+    assert len(scene.cluster.failures) == 1
+    scene.cluster.failures.clear()
+
+
+@on_stage()
+async def test_a_fetch_is_answered_after_any_other_unexpected_error(scene: Scene) -> None:
+    await tiered(scene, 1)
+    with mock.patch.object(FetchService, "_read_remote", side_effect=MemoryError):
+        assert (await asyncio.wait_for(fetch(scene, {0: 0}), 5))[0].error_code == ErrorCode.unknown_server_error
+    assert (await fetch(scene, {0: 0}))[0].records
+    assert ["failed in the background" in problem for problem in scene.cluster.failures] == [True]
+    scene.cluster.failures.clear()
+
+
+@pytest.mark.parametrize("suffix", [".rsm-manifest", ".indexes"])
+@on_stage()
+async def test_a_huge_object_is_not_read_whole(scene: Scene, suffix: str) -> None:
+    await tiered(scene, 1)
+    scene.store.objects[scene.keys(suffix)[0]] += bytes(3 * MIB)
+    assert await scene.offset(T0) is ErrorCode.kafka_storage_error
+    assert scene.tiering().archive.fetches.size_bytes < 2 * MIB
+    scene.cluster.failures.clear()
+
+
+@on_stage(remote_fetch_max_wait_ms=2**31 - 1)
+async def test_the_longest_wait_delays_neither_an_error_nor_a_stop(scene: Scene) -> None:
+    await tiered(scene, 1)
+    scene.store.set_fault(StoreFault.DOWN, only=is_read)
+    assert (await asyncio.wait_for(fetch(scene, {0: 0}), 1))[0].error_code == ErrorCode.kafka_storage_error
+    scene.store.set_fault(StoreFault.HANGS, only=is_read)
+    waiting = asyncio.ensure_future(fetch(scene, {0: 0}))
+    await asyncio.sleep(1)
+    await asyncio.wait_for(asyncio.gather(service(scene).close(), waiting), 1)
+
+
+@pytest.mark.parametrize("timestamp", [T0, -3])
+@on_stage()
+async def test_searches_in_many_partitions_wait_for_the_store_together(scene: Scene, timestamp: int) -> None:
+    await tiered(scene, LOADS_MAX)
+    scene.store.set_fault(StoreFault.HANGS, only=is_read)
+    topics = [{"name": TOPIC, "partitions": [{"partition_index": number, "timestamp": timestamp}]} for number in range(LOADS_MAX)]
+    answer = asyncio.ensure_future(scene.ask_leader(ApiKey.LIST_OFFSETS, {"replica_id": -1, "topics": topics}, version=11))
+    await asyncio.sleep(1)
+    assert scene.tiering().archive.fetches.count == LOADS_MAX
+    scene.store.set_fault(None)
+    found = [(each.partition_index, each.offset) for topic in (await answer).topics for each in topic.partitions]
+    assert found == [(number, 0) for number in range(LOADS_MAX)]
+
+
+@on_stage()
+async def test_the_work_of_a_fetch_grows_linearly_with_its_remote_partitions(scene: Scene) -> None:
+    class Counted(list):
+        passes = 0
+
+        def __iter__(self):
+            self.passes += 1
+            return super().__iter__()
+
+    await tiered(scene, 20)
+    targets = [FetchTarget(TOPIC, number, 0, MIB) for number in range(20)]
+    many = Fetch(FetchLimits(wait_ms_max=0, size_bytes_min=1, size_bytes_max=MIB), targets, service(scene).resume)
+    many.results = Counted(many.results)
+    await service(scene).serve(many)
+    assert many.results.passes < 10

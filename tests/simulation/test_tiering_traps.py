@@ -7,6 +7,7 @@ from unittest import mock
 
 import pytest
 
+from raftlog.broker.replication.remote_fetches import READS_PER_FETCH_MAX
 from raftlog.broker.tiering import snapshots
 from raftlog.broker.tiering.metadata_topic import MetadataTopic
 from raftlog.core.tiering.catalog import SNAPSHOT_FILE, SNAPSHOT_KEY, Catalog, Position
@@ -176,9 +177,8 @@ async def test_one_fetch_reads_many_remote_partitions_within_its_limits(scene: S
         await scene.write(2, partition=partition)
     for partition in range(count):
         await scene.until_remote(partition=partition)
-    at_once_count = scene.tiering().files.cache.size_bytes_max // (4 * 2**20)
     found = await scene.fetch(dict.fromkeys(range(count), 0), size_bytes=BATCH_BYTES)
-    assert [len(each.records or b"") for each in found] == [BATCH_BYTES] * at_once_count + [0] * (count - at_once_count)
+    assert [len(each.records or b"") for each in found] == [BATCH_BYTES] * READS_PER_FETCH_MAX + [0] * (count - READS_PER_FETCH_MAX)
 
 
 @on_stage(remote_list_offsets_request_timeout_ms=1000)

@@ -22,8 +22,8 @@ from raftlog.broker.replication.isr import IsrChanges
 from raftlog.broker.replication.partition import Partition
 from raftlog.broker.replication.purgatory import FetchPurgatory, Waiter
 from raftlog.broker.replication.reads import ColdRead, Fetched, FetchLimits, FetchTarget, Isolation
-from raftlog.broker.replication.remote import RemoteRecords, require_archive
-from raftlog.broker.replication.remote_fetches import read_remote
+from raftlog.broker.replication.remote import RemoteLogs
+from raftlog.broker.replication.remote_fetches import RemoteFetches
 from raftlog.config.node import RACK_AWARE_SELECTOR
 from raftlog.core.replication.leader import LeaderState
 from raftlog.core.replication.readers import nearest_replica
@@ -37,13 +37,13 @@ from raftlog.errors import (
     ObjectDamaged,
     OffsetOutOfRange,
     StorageError,
-    StoreError,
     TopicAuthorizationFailed,
     UnsupportedCompressionType,
 )
 from raftlog.ids import NO_LEADER_EPOCH, NO_NODE, NodeId, TopicId, TopicName
 from raftlog.storage import lending
 from raftlog.storage.consumer_reads import has_record, read_records
+from raftlog.storage.log import Log
 
 OK: Final = ErrorCode.none
 READ_UNCOMMITTED: Final = Isolation.READ_UNCOMMITTED
@@ -120,12 +120,18 @@ class FetchService:
         self._throttle = throttle
         self._on_storage_error = on_storage_error
         self._background = BackgroundTasks()
+        self._remote: RemoteFetches | None = None  # None without an archive.
         self.purgatory = FetchPurgatory()
         self.is_cut_off: Callable[[], bool] = lambda: False  # True if other brokers may lead its partitions by now.
+
+    def use_archive(self, remote: RemoteLogs) -> None:
+        self._remote = RemoteFetches(self._clock, remote)
 
     async def close(self) -> None:
         """Answer all parked fetches and wait for open reads."""
         self.purgatory.close()
+        if self._remote is not None:
+            await self._remote.close()
         await self._background.wait()
 
     # --- The way of a fetch ---
@@ -218,7 +224,8 @@ class FetchService:
                 assert partition is not None
                 cold.append(index)
                 result = partition.fetched(b"")
-                size_bytes += max(min(target.size_bytes_max, limits.size_bytes_max - size_bytes), 0)  # Else the others could fill every response.
+                if target.fetch_offset >= partition.log.log_start_offset:  # `RemoteFetches` makes room for remote records when they are ready.
+                    size_bytes += max(min(target.size_bytes_max, limits.size_bytes_max - size_bytes), 0)  # Else the others could fill every response.
             elif result.error_code is not OK or result.diverging is not None or result.preferred_read_replica != NO_NODE:
                 must_respond = True
             elif (
@@ -268,72 +275,90 @@ class FetchService:
         return self._fetched(partition, limits, records)
 
     async def _read_cold(self, fetch: Fetch, cold: Sequence[int]) -> None:
-        """Read what takes longer, one partition after the other, then answer the fetch."""
+        """Read what takes longer, then answer the fetch, also after an unexpected error."""
+        try:
+            remote = await self._read_local(fetch, cold)
+            if remote:
+                await self._read_remote(fetch, remote)
+        except Exception:
+            for index in cold:
+                fetch.results[index] = Fetched(ErrorCode.unknown_server_error)
+            self._finish(fetch)
+            raise
+        self._finish(fetch)
+
+    async def _read_local(self, fetch: Fetch, cold: Sequence[int]) -> dict[int, tuple[Partition, FetchTarget]]:
+        """Read one partition after the other. Return those that are only in the archive. A segment can also go there while it is read."""
         limits, results = fetch.limits, fetch.results
         remote: dict[int, tuple[Partition, FetchTarget]] = {}
+        size_bytes = sum(len(result.records) for result in results)
+        first_index = next((index for index, result in enumerate(results) if len(result.records)), len(results))
         for index in cold:
             target, partition = fetch.targets[index], fetch.partitions[index]
             assert partition is not None
             if fetch.future is None or fetch.future.done():
-                return
-            size_bytes = sum(len(result.records) for result in results)
-            size_bytes_max = min(target.size_bytes_max, limits.size_bytes_max - size_bytes)
-            if size_bytes_max <= 0 and size_bytes > 0:
-                continue
+                return {}
             log = partition.log
+            size_bytes_max = min(target.size_bytes_max, limits.size_bytes_max - size_bytes)
+            is_local = target.fetch_offset >= log.log_start_offset
+            if is_local and size_bytes_max <= 0 and size_bytes > 0:
+                continue
             try:
-                leading = self._require(partition, limits, target)
+                self._require(partition, limits, target)
                 partition.check_fetch(target)
-                if target.fetch_offset < log.log_start_offset:
-                    raise OffsetOutOfRange  # It is in the archive. A local segment can also go there while it is read.
-                if limits.takes_ranges:
-                    mark, ahead_bytes = min(partition.high_watermark, partition.readable_end(limits)), READ_AHEAD_BYTES // len(cold)
-                    await lending.load(log, target.fetch_offset, size_bytes_max=size_bytes_max, ahead_bytes=ahead_bytes, end_offset=mark)
-                    if self._require(partition, limits, target) is not leading or partition.log is not log or log.segments.is_abandoned:
-                        raise NotLeaderOrFollower(f"{partition.name} changed while it was read")
-                    if partition.check_fetch(target) is None and (lent := _lend(partition, limits, target, size_bytes_max)):
-                        results[index] = self._fetched(partition, limits, lent)
-                        continue
-                end_offset = partition.readable_end(limits)
-                read = log.read_cold if limits.is_follower else partial(read_records, log)
-                is_first = not any(len(result.records) for result in results[:index])
-                records = await read(target.fetch_offset, size_bytes_max=size_bytes_max, end_offset=end_offset, minimum_one_batch=is_first)
-                if self._require(partition, limits, target) is not leading or (not limits.is_follower and end_offset > partition.high_watermark):
-                    raise NotLeaderOrFollower(f"{partition.name} changed while it was read")  # What was read may have been truncated.
-                results[index] = self._fetched(partition, limits, records)
-            except (ApiError, StorageError) as caught:
-                error = caught
-                if isinstance(error, OffsetOutOfRange) and log.earliest_offset <= target.fetch_offset < log.log_start_offset:
-                    if limits.is_follower:
-                        results[index] = _moved(partition)
-                    else:
-                        remote[index] = (partition, target)
+                if is_local:
+                    results[index] = await self._load(
+                        partition, limits, target, size_bytes_max, ahead_bytes=READ_AHEAD_BYTES // len(cold), is_first=index < first_index
+                    )
+                    if len(results[index].records):
+                        size_bytes, first_index = size_bytes + len(results[index].records), min(first_index, index)
                     continue
-                if self._hosted.by_name.get(partition.name) is not partition:  # Its files were deleted: the disk has not failed.
-                    error = self._hosted.missing(target.topic, target.partition)
-                elif partition.log is not log:
-                    error = NotLeaderOrFollower(f"{partition.name} has moved to another log directory")
-                results[index] = self._failed(target, error)
-        if remote:
-            await self._read_remote(fetch, remote)
-        self._finish(fetch)
+            except (ApiError, StorageError) as error:  # No other variable may keep it: the cycle with this frame would keep the response.
+                if not (isinstance(error, OffsetOutOfRange) and log.earliest_offset <= target.fetch_offset < log.log_start_offset):
+                    results[index] = self._failed(target, self._gone(partition, log, target) or error)
+                    continue
+            if limits.is_follower:
+                results[index] = _moved(partition)
+            else:
+                remote[index] = (partition, target)
+        return remote
+
+    async def _load(
+        self, partition: Partition, limits: FetchLimits, target: FetchTarget, size_bytes_max: int, *, ahead_bytes: int, is_first: bool
+    ) -> Fetched:
+        """Read the cold data of one target in a thread. If it `is_first` in the response, it gets at least one batch."""
+        log, leading = partition.log, self._require(partition, limits, target)
+        if limits.takes_ranges:
+            mark = min(partition.high_watermark, partition.readable_end(limits))
+            await lending.load(log, target.fetch_offset, size_bytes_max=size_bytes_max, ahead_bytes=ahead_bytes, end_offset=mark)
+            if self._require(partition, limits, target) is not leading or partition.log is not log or log.segments.is_abandoned:
+                raise NotLeaderOrFollower(f"{partition.name} changed while it was read")
+            if partition.check_fetch(target) is None and (lent := _lend(partition, limits, target, size_bytes_max)):
+                return self._fetched(partition, limits, lent)
+        end_offset = partition.readable_end(limits)
+        read = log.read_cold if limits.is_follower else partial(read_records, log)
+        records = await read(target.fetch_offset, size_bytes_max=size_bytes_max, end_offset=end_offset, minimum_one_batch=is_first)
+        if self._require(partition, limits, target) is not leading or (not limits.is_follower and end_offset > partition.high_watermark):
+            raise NotLeaderOrFollower(f"{partition.name} changed while it was read")  # What was read may have been truncated.
+        return self._fetched(partition, limits, records)
+
+    def _gone(self, partition: Partition, log: Log, target: FetchTarget) -> ApiError | None:
+        """Return an error if the files of a log were deleted during a read. Then the disk has not failed."""
+        if self._hosted.by_name.get(partition.name) is not partition:
+            return self._hosted.missing(target.topic, target.partition)
+        return None if partition.log is log else NotLeaderOrFollower(f"{partition.name} has moved to another log directory")
 
     async def _read_remote(self, fetch: Fetch, wanted: Mapping[int, tuple[Partition, FetchTarget]]) -> None:
         """An error of the archive is retriable for the client, unless an object is damaged. It never takes a log directory offline."""
-        found: Mapping[int, RemoteRecords | ApiError | StoreError]
-        try:
-            remote = require_archive(self._hosted.remote, next(iter(wanted.values()))[0])
-            found = await read_remote(remote, fetch.limits, wanted, sizes=[len(result.records) for result in fetch.results])
-        except StoreError as error:
-            found = dict.fromkeys(wanted, error)
-        for index, result in found.items():
-            partition, target = wanted[index]
-            if isinstance(result, RemoteRecords):
-                fetch.results[index] = partition.fetched(result.batches)._replace(aborted=result.aborted)
-            elif isinstance(result, ApiError):
-                fetch.results[index] = self._failed(target, result)
+        if self._remote is None:
+            for index in wanted:
+                fetch.results[index] = Fetched(KafkaStorageError.code)
+            return
+        for index, error in (await self._remote.fill(fetch.results, fetch.limits, wanted)).items():
+            if isinstance(error, ApiError):
+                fetch.results[index] = self._failed(wanted[index][1], error)
             else:
-                fetch.results[index] = Fetched(ErrorCode.corrupt_message if isinstance(result, ObjectDamaged) else KafkaStorageError.code)
+                fetch.results[index] = Fetched(ErrorCode.corrupt_message if isinstance(error, ObjectDamaged) else KafkaStorageError.code)
 
     # --- One target ---
 

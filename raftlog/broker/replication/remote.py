@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
-from typing import NamedTuple, Protocol
+from typing import Final, NamedTuple, Protocol
 
 from raftlog.broker.replication.partition import Partition
 from raftlog.environment import Buffer
@@ -11,12 +11,15 @@ from raftlog.errors import StoreError
 from raftlog.ids import LeaderEpoch, Offset, ProducerId
 from raftlog.storage.timestamps import TimestampOffset
 
+READ_BYTES_MAX: Final = 4 * 2**20  # Of one partition for one fetch, unless a batch is larger.
+
 
 class RemoteRecords(NamedTuple):
     """Whole batches, and the aborted transactions among them if only committed records were asked for."""
 
     batches: Buffer
     aborted: Sequence[tuple[ProducerId, Offset]] = ()
+    needed_bytes: int = 0  # The size of the first batch, if it was too large to be read.
 
 
 class RemoteEnd(NamedTuple):
@@ -35,13 +38,13 @@ class RemoteLogs(Protocol):
         """How long a fetch waits for the archive."""
 
     @property
-    def partitions_per_fetch_max(self) -> int:
-        """So many partitions of one fetch are read at the same time. What was read for more would not stay in the cache."""
+    def results_bytes_max(self) -> int:
+        """The memory for the results of reads that no response has taken yet."""
 
     async def read(
-        self, partition: Partition, offset: Offset, *, size_bytes_max: int, end_offset: Offset, minimum_one_batch: bool, is_committed: bool
+        self, partition: Partition, offset: Offset, *, size_bytes_max: int, batch_bytes_max: int, end_offset: Offset, is_committed: bool
     ) -> RemoteRecords:
-        """Return batches from an offset below the local log. If this is cancelled, what it has asked for still reaches the cache."""
+        """Return batches from an offset below the local log. The first one may exceed `size_bytes_max`, but not `batch_bytes_max`."""
 
     async def find_time(self, partition: Partition, timestamp_ms: int | None) -> TimestampOffset | None:
         """Return the first record of both tiers at or after a time, or with the largest one for None. Also raises RequestTimedOut."""

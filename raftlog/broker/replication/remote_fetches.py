@@ -1,77 +1,219 @@
-"""Reads the partitions of a consumer's fetch whose records are only in the archive."""
+"""Reads the partitions of consumers' fetches whose records are only in the archive.
+
+A read outlives its fetch, and the next fetch from the same offset takes its result. So a consumer makes progress however slow the
+archive is, and however short the time that its fetches wait. Reads begin in the order in which they were asked for, when there is memory
+for their results.
+"""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping, Sequence
-from typing import Final
+from collections import OrderedDict
+from collections.abc import Collection, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple
 
+from raftlog.background import BackgroundTasks, OccasionalWork
 from raftlog.broker.replication.partition import Partition
-from raftlog.broker.replication.reads import FetchLimits, FetchTarget, Isolation
-from raftlog.broker.replication.remote import RemoteLogs, RemoteRecords
+from raftlog.broker.replication.reads import Fetched, FetchLimits, FetchTarget, Isolation
+from raftlog.broker.replication.remote import READ_BYTES_MAX, RemoteLogs, RemoteRecords
+from raftlog.environment import Clock
 from raftlog.errors import ApiError, NotLeaderOrFollower, StoreError
+from raftlog.ids import Offset
+from raftlog.storage.log import Log
 
-BESIDE_LOCAL_MS: Final = 10  # Enough to read from the cache.
-
-
-async def read_remote(
-    remote: RemoteLogs, limits: FetchLimits, wanted: Mapping[int, tuple[Partition, FetchTarget]], *, sizes: Sequence[int]
-) -> dict[int, RemoteRecords | ApiError | StoreError]:
-    """Read several partitions at the same time, and return the results of those that are ready in time.
-
-    `sizes` are the bytes that the response has of each partition. If it has any, it does not wait for an archive that is slow: the client
-    gets those records with a later fetch, from the cache.
-    """
-    tasks: dict[int, asyncio.Task[RemoteRecords | ApiError | StoreError]] = {}
-    size_bytes, first_local = sum(sizes), next((index for index, size in enumerate(sizes) if size), len(sizes))
-    left_bytes = limits.size_bytes_max - size_bytes
-    for index, (partition, target) in wanted.items():
-        is_first = not tasks and not size_bytes
-        if len(tasks) == remote.partitions_per_fetch_max or (left_bytes <= 0 and not is_first):
-            break
-        size_bytes_max = min(target.size_bytes_max, left_bytes)
-        left_bytes -= size_bytes_max
-        tasks[index] = asyncio.ensure_future(_read(remote, limits, partition, target, size_bytes_max, index < first_local))
-    try:
-        if tasks:
-            await asyncio.wait(tasks.values(), timeout=(min(remote.fetch_wait_ms, BESIDE_LOCAL_MS) if size_bytes else remote.fetch_wait_ms) / 1000)
-    finally:
-        results = {index: task.result() for index, task in tasks.items() if not task.cancel()}
-    if not size_bytes and results and all(isinstance(result, StoreError) for result in results.values()):
-        await asyncio.sleep(remote.fetch_wait_ms / 1000)  # Some clients ask again at once.
-    return _within(results, wanted, limits.size_bytes_max - size_bytes, is_empty=not size_bytes)
+READS_PER_FETCH_MAX: Final = 16
+READS_MAX: Final = 32  # So many reads hold memory at the same time: each takes at least this share of it.
+BESIDE_LOCAL_MS: Final = 10  # A fetch that has local records waits no longer for the archive.
+ERROR_PAUSE_MS: Final = 250  # Before a response that has only errors of the archive. Some clients ask again at once.
+KEEP_MS: Final = 60_000  # A read is dropped if no fetch has asked for it for this time.
+KEEP_CROWDED_MS: Final = 2000  # The same while other reads wait for memory.
 
 
-def _within(
-    results: dict[int, RemoteRecords | ApiError | StoreError], wanted: Mapping[int, tuple[Partition, FetchTarget]], left_bytes: int, *, is_empty: bool
-) -> dict[int, RemoteRecords | ApiError | StoreError]:
-    """Leave out batches that exceed the limits, except for the first one (KIP-74). Beside local records, that must fit the response."""
-    is_first = True
-    for index, result in list(results.items()):
-        if isinstance(result, RemoteRecords) and len(result.batches):
-            size_bytes_max = left_bytes if is_first else min(left_bytes, wanted[index][1].size_bytes_max)
-            if (is_first and is_empty) or len(result.batches) <= size_bytes_max:
-                left_bytes -= len(result.batches)
+class _Key(NamedTuple):
+    """What a fetch asks of one partition, and the state of the log for which the result is right."""
+
+    partition: Partition
+    log: Log
+    rewind_count: int
+    offset: Offset
+    size_bytes_max: int
+    is_committed: bool
+
+
+@dataclass(eq=False)
+class _Read:
+    """A read is queued, then running, and then it has a result. It holds `room_bytes` of memory from when it leaves the queue."""
+
+    key: _Key
+    end_offset: Offset
+    room_bytes: int
+    asked_ms: int
+    is_running: bool = False
+    result: RemoteRecords | ApiError | StoreError | None = None
+    fetches: list[asyncio.Event] = field(default_factory=list)  # One for each fetch that waits.
+
+
+class RemoteFetches:
+    """The reads of all consumers of a broker. Together they hold `RemoteLogs.results_bytes_max`, or one batch that is larger."""
+
+    def __init__(self, clock: Clock, remote: RemoteLogs) -> None:
+        self._clock = clock
+        self._remote = remote
+        self._reads: dict[_Key, _Read] = {}
+        self._queue: OrderedDict[_Read, None] = OrderedDict()
+        self._held_bytes = 0
+        self._tasks = BackgroundTasks()
+        self._expiry = OccasionalWork(self._expire, "dropping unused reads from the archive")
+        self._is_closed = False
+
+    async def close(self) -> None:
+        """End all reads, and the waits of their fetches."""
+        self._is_closed = True
+        self._queue.clear()
+        self._tasks.cancel()
+        for read in self._reads.values():
+            _wake(read)
+        await self._expiry.close()
+        await self._tasks.wait()
+
+    # --- One fetch ---
+
+    async def fill(
+        self, results: list[Fetched], limits: FetchLimits, wanted: Mapping[int, tuple[Partition, FetchTarget]]
+    ) -> dict[int, ApiError | StoreError]:
+        """Put the records that are ready in time into the results of a fetch, and return the errors. Both are by the index of the target.
+
+        Results that an earlier fetch has left are answered at once, and come before local records. Otherwise the order of the targets
+        decides what fits. So local and remote partitions take turns.
+        """
+        is_committed, now_ms = limits.isolation is Isolation.READ_COMMITTED, self._clock.monotonic_ms()
+        keys = {
+            index: _Key(each, each.log, each.rewind_count, target.fetch_offset, min(target.size_bytes_max, limits.size_bytes_max), is_committed)
+            for index, (each, target) in wanted.items()
+        }
+        reads = {index: read for index, key in keys.items() if (read := self._reads.get(key)) is not None}
+        for read in reads.values():
+            read.asked_ms = now_ms
+        local = [index for index, result in enumerate(results) if len(result.records)]
+        if any(read.result is not None for read in reads.values()):
+            order = [*reads, *local]
+        else:
+            self._add_reads(reads, keys, limits)
+            await self._wait(reads.values(), min(self._remote.fetch_wait_ms, BESIDE_LOCAL_MS) if local else self._remote.fetch_wait_ms)
+            order = sorted([*reads, *local])
+        errors = self._take(results, reads, order, limits.size_bytes_max)
+        if any(isinstance(error, StoreError) for error in errors.values()) and not any(len(results[index].records) for index in order):
+            await asyncio.sleep(ERROR_PAUSE_MS / 1000)
+        return errors
+
+    def _add_reads(self, reads: dict[int, _Read], keys: Mapping[int, _Key], limits: FetchLimits) -> None:
+        """Ask for further partitions, until their records could fill a response."""
+        left_bytes = limits.size_bytes_max - sum(read.key.size_bytes_max for read in reads.values())
+        for index, key in keys.items():
+            if len(reads) >= READS_PER_FETCH_MAX or (reads and left_bytes <= 0) or self._is_closed:
+                break
+            if key not in self._reads:  # A fetch may also name a partition twice.
+                room_bytes = max(min(key.size_bytes_max, READ_BYTES_MAX), self._remote.results_bytes_max // READS_MAX)
+                read = reads[index] = self._reads[key] = _Read(key, key.partition.readable_end(limits), room_bytes, self._clock.monotonic_ms())
+                self._queue[read] = None
+                left_bytes -= key.size_bytes_max
+        self._expiry.wake()
+        self._begin_queued()
+
+    async def _wait(self, reads: Collection[_Read], wait_ms: int) -> None:
+        """Wait for a result, and for the reads that are running. The others may need the memory of these results."""
+        changed = asyncio.Event()
+        for read in reads:
+            read.fetches.append(changed)
+        try:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(wait_ms / 1000):
+                    while not self._is_closed and (any(read.is_running for read in reads) or all(read.result is None for read in reads)):
+                        await changed.wait()
+                        changed.clear()
+        finally:
+            for read in reads:
+                read.fetches.remove(changed)
+                read.asked_ms = self._clock.monotonic_ms()
+
+    def _take(self, results: list[Fetched], reads: Mapping[int, _Read], order: list[int], size_bytes_max: int) -> dict[int, ApiError | StoreError]:
+        """Fill the response in this order. Only the first records may exceed the limits (KIP-74). A result that does not fit stays."""
+        errors: dict[int, ApiError | StoreError] = {}
+        size_bytes = 0
+        for index in order:
+            if (read := reads.get(index)) is None:
+                if size_bytes and size_bytes + len(results[index].records) > size_bytes_max:
+                    results[index] = results[index]._replace(records=b"", aborted=())
+            elif read.result is not None:
+                partition, log, rewind_count = read.key[:3]
+                if partition.log is not log or partition.rewind_count != rewind_count or log.segments.is_abandoned:
+                    errors[index] = NotLeaderOrFollower(f"{partition.name} changed while it was read")
+                elif not isinstance(read.result, RemoteRecords):
+                    errors[index] = read.result
+                elif size_bytes and len(read.result.batches) > min(read.key.size_bytes_max, size_bytes_max - size_bytes):
+                    continue
+                else:
+                    results[index] = partition.fetched(read.result.batches)._replace(aborted=read.result.aborted)
+                self._drop(read)
+            size_bytes += len(results[index].records)
+        self._begin_queued()
+        return errors
+
+    # --- The reads ---
+
+    def _begin_queued(self) -> None:
+        while self._queue:
+            read = next(iter(self._queue))
+            if self._held_bytes and self._held_bytes + read.room_bytes > self._remote.results_bytes_max:
+                return
+            del self._queue[read]
+            self._held_bytes += read.room_bytes
+            read.is_running = True
+            self._tasks.spawn(self._run(read), name=f"reading {read.key.partition.name} from the archive")
+
+    async def _run(self, read: _Read) -> None:
+        key = read.key
+        try:
+            found = await self._remote.read(
+                key.partition,
+                key.offset,
+                size_bytes_max=key.size_bytes_max,
+                batch_bytes_max=read.room_bytes,
+                end_offset=read.end_offset,
+                is_committed=key.is_committed,
+            )
+            if found.needed_bytes:
+                self._held_bytes -= read.room_bytes
+                read.room_bytes, self._queue[read] = found.needed_bytes, None
             else:
-                del results[index]
-            is_first = False
-    return results
+                read.result = found
+        except (ApiError, StoreError) as error:
+            error.__traceback__ = error.__context__ = error.__cause__ = None  # Their frames have `read`, which would be a cycle, and blocks.
+            read.result = error
+        read.is_running = False
+        _wake(read)
+        self._begin_queued()
+
+    def _drop(self, read: _Read) -> None:
+        """Forget a read that is not running. Another fetch that has shared it may have done so already."""
+        if self._reads.get(read.key) is read:
+            del self._reads[read.key]
+            self._queue.pop(read, None)
+            if read.result is not None:
+                self._held_bytes -= read.room_bytes
+
+    async def _expire(self) -> None:
+        """Drop the reads of consumers that have left, or that continue at another offset."""
+        while self._reads:
+            await asyncio.sleep(KEEP_CROWDED_MS / 4000)
+            oldest_ms = self._clock.monotonic_ms() - (KEEP_CROWDED_MS if self._queue else KEEP_MS)
+            for read in [read for read in self._reads.values() if read.asked_ms < oldest_ms and not read.fetches and not read.is_running]:
+                self._drop(read)
+            self._begin_queued()
 
 
-async def _read(
-    remote: RemoteLogs, limits: FetchLimits, partition: Partition, target: FetchTarget, size_bytes_max: int, minimum_one_batch: bool
-) -> RemoteRecords | ApiError | StoreError:
-    log, rewind_count = partition.log, partition.rewind_count
-    try:
-        records = await remote.read(
-            partition,
-            target.fetch_offset,
-            size_bytes_max=size_bytes_max,
-            end_offset=partition.readable_end(limits),
-            minimum_one_batch=minimum_one_batch,
-            is_committed=limits.isolation is Isolation.READ_COMMITTED,
-        )
-    except (ApiError, StoreError) as error:
-        return error
-    is_same = partition.log is log and partition.rewind_count == rewind_count and not log.segments.is_abandoned
-    return records if is_same else NotLeaderOrFollower(f"{partition.name} changed while it was read")
+def _wake(read: _Read) -> None:
+    for changed in read.fetches:
+        changed.set()

@@ -158,6 +158,7 @@ class ReplicaManager:
 
     def use_archive(self, remote: RemoteLogs) -> None:
         self._hosted.remote = remote
+        self._fetch_service.use_archive(remote)
 
     @property
     def is_cut_off(self) -> bool:

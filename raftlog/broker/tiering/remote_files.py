@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Final, NamedTuple
 
+from msgspec.structs import astuple
+
 from raftlog.background import OccasionalWork
+from raftlog.broker.replication.remote import READ_BYTES_MAX
 from raftlog.broker.tiering.archive import Archive
 from raftlog.broker.tiering.cache import Cache
 from raftlog.core.log.producers import ProducerStates
@@ -19,8 +22,10 @@ from raftlog.errors import CorruptMessage, ObjectDamaged, StoreError, Unsupporte
 from raftlog.ids import Offset
 from raftlog.protocol.checksum import crc32c
 from raftlog.slices import in_slices
+from raftlog.storage.stores.limits import MANIFEST_BYTES_MAX
 
 READ_TIMEOUT_MS: Final = 60_000  # For one block. A store that hangs must not keep its loads for ever.
+WINDOW_BLOCKS: Final = 12  # So many blocks of one read are loaded at the same time.
 READING: Final = "reading from the archive"
 RECHECKING: Final = "checking whether the archive can be read again"
 
@@ -46,6 +51,7 @@ class RemoteFiles:
     def __init__(self, archive: Archive) -> None:
         self._archive = archive
         self.cache = Cache(archive.settings.archive_cache_bytes)
+        self._large_read = asyncio.Lock()  # One at a time: each has a batch of any size in memory.
         self._failed: tuple[Source, str, int] | None = None  # The segment, the suffix and the position of the last read, if it has failed.
         self._rechecking = OccasionalWork(partial(archive.unexpected.lasting, self._recheck, RECHECKING), RECHECKING)
 
@@ -75,15 +81,25 @@ class RemoteFiles:
     async def read(self, source: Source, position: int, size_bytes: int) -> Buffer:
         """Return bytes of the log, fewer at its end."""
         end = min(position + size_bytes, source.segment.size_bytes)
-        numbers = range(position // BLOCK_BYTES, (end - 1) // BLOCK_BYTES + 1)
+        if end - position <= READ_BYTES_MAX:
+            parts = [part async for part in self._parts(source, position, end)]
+            return parts[0] if len(parts) == 1 else b"".join(parts)
+        async with self._large_read:
+            content = bytearray()
+            async for part in self._parts(source, position, end):
+                self.cache.demote((source.key, (position + len(content)) // BLOCK_BYTES - 1))
+                content += part
+                await asyncio.sleep(0)
+            return content
+
+    async def _parts(self, source: Source, start: int, end: int) -> AsyncIterator[memoryview]:
+        numbers = range(start // BLOCK_BYTES, (end - 1) // BLOCK_BYTES + 1)
         manifest = await self.manifest(source)
-        for number in numbers[1:]:
-            self.cache.prefetch((source.key, number), partial(self._load_block, source, manifest, number), lane=LOG)
-        parts = []
         for number in numbers:
+            for later in range(number + 1, min(number + WINDOW_BLOCKS, numbers.stop)):
+                self.cache.prefetch((source.key, later), partial(self._load_block, source, manifest, later), lane=LOG)
             block = await self.cache.get((source.key, number), partial(self._load_block, source, manifest, number), lane=LOG)
-            parts.append(memoryview(block)[max(position - number * BLOCK_BYTES, 0) : end - number * BLOCK_BYTES])
-        return parts[0] if len(parts) == 1 else b"".join(parts)
+            yield memoryview(block)[max(start - number * BLOCK_BYTES, 0) : end - number * BLOCK_BYTES]
 
     def read_ahead(self, source: Source, position: int, block_count: int) -> int:
         """Begin to load blocks of the log from a position on. Return how many of them lie beyond its end."""
@@ -108,13 +124,13 @@ class RemoteFiles:
             for key in (MANIFEST, INDEXES, *range(source.segment.size_bytes // BLOCK_BYTES + 1)) if block is None else (MANIFEST,):
                 self.cache.forget((source.key, key))
             offsets = f"{source.segment.start_offset} to {source.segment.end_offset - 1}"
-            damage = ObjectDamaged(f"{source.key}{suffix}, which has the offsets {offsets}, can't be used: {error}")
-            self._archive.failed(work, damage)
-            raise damage from None
+            damage = f"{source.key}{suffix}, which has the offsets {offsets}, can't be used: {error}"
+            self._archive.failed(work, ObjectDamaged(damage))
+            raise ObjectDamaged(damage) from None
         self._archive.succeeded(work)
 
     async def _load_manifest(self, source: Source) -> tuple[Manifest, int]:
-        content = await self._get(source, MANIFEST)
+        content = await self._get(source, MANIFEST, end=MANIFEST_BYTES_MAX)
         with self.checking(source, MANIFEST):
             manifest = Manifest.parse(content)
             segment, blocks = manifest.described()[1], None if manifest.checksums is None else manifest.checksums.blocks
@@ -125,7 +141,8 @@ class RemoteFiles:
         return manifest, 4 * len(content)
 
     async def _load_indexes(self, source: Source, manifest: Manifest) -> tuple[Indexes, int]:
-        content = await self._get(source, INDEXES)
+        size_bytes = max((each.position + each.size for each in astuple(manifest.segment_indexes) if each), default=0)
+        content = await self._get(source, INDEXES, end=size_bytes + 1)  # With one more byte, a longer object fails its checksum.
         with self.checking(source, INDEXES):
             return Indexes.parse(manifest, content), len(content)
 
@@ -140,7 +157,7 @@ class RemoteFiles:
                 raise ValueError(f"its bytes {start} to {end - 1} do not match their checksum")
         return content, len(content)
 
-    async def _get(self, source: Source, suffix: str, *, start: int = 0, end: int | None = None) -> Buffer:
+    async def _get(self, source: Source, suffix: str, *, start: int = 0, end: int) -> Buffer:
         archive = self._archive
         archive.fetches.count += 1
         try:

@@ -8,27 +8,26 @@ from collections.abc import Awaitable, Callable, Generator
 from typing import Final, NamedTuple
 
 from raftlog.broker.replication.partition import Partition
-from raftlog.broker.replication.remote import RemoteEnd, RemoteRecords
+from raftlog.broker.replication.remote import READ_BYTES_MAX, RemoteEnd, RemoteRecords
 from raftlog.broker.tiering.archive import Archive
-from raftlog.broker.tiering.remote_files import RemoteFiles, Source
+from raftlog.broker.tiering.remote_files import READING, RemoteFiles, Source
 from raftlog.broker.tiering.tier import Tier, remote_name
 from raftlog.core.log.epochs import EpochCache
 from raftlog.core.tiering.objects import BLOCK_BYTES, INDEXES, LOG
 from raftlog.core.tiering.retention import PARTS_PER_SLICE, start_after_deletions
 from raftlog.core.tiering.segments import Part
 from raftlog.environment import Buffer
-from raftlog.errors import CorruptMessage, ObjectDamaged, ObjectMissing, OffsetOutOfRange, RequestTimedOut, StoreError
+from raftlog.errors import ApiError, CorruptMessage, ObjectDamaged, ObjectMissing, OffsetOutOfRange, RequestTimedOut, StoreError
 from raftlog.ids import REMOTE_METADATA_TOPIC, LeaderEpoch, Offset, ProducerId
-from raftlog.protocol.batches import HEADER_BYTES, iterate_batches, parse_header, size_at, verify
+from raftlog.protocol.batches import HEADER_BYTES, BatchHeader, iterate_batches, parse_header, size_at, verify
 from raftlog.protocol.control_records import encode_skip
 from raftlog.slices import in_slices
 from raftlog.storage import timestamps
 from raftlog.storage.consumer_reads import reaches
 from raftlog.storage.timestamps import TimestampOffset
 
-READ_BYTES_MAX: Final = 4 * BLOCK_BYTES  # Of one partition for one fetch.
 SEARCH_BYTES: Final = 64 * 1024
-BATCHES_PER_SLICE: Final = 300  # Less than a millisecond.
+BATCHES_PER_SLICE: Final = 100  # A tenth of a millisecond. Each of 32 reads may have a slice in one turn of the event loop.
 ABORTED_PER_SLICE: Final = 1000
 AHEAD_BLOCKS_MAX: Final = 24  # With 50 ms for each request, they allow more than 400 MiB/s.
 CURSORS_MAX: Final = 1024
@@ -63,8 +62,8 @@ class ArchivedLogs:
         return self._archive.settings.remote_fetch_max_wait_ms
 
     @property
-    def partitions_per_fetch_max(self) -> int:
-        return self._files.cache.size_bytes_max // (4 * BLOCK_BYTES)
+    def results_bytes_max(self) -> int:
+        return self._files.cache.size_bytes_max // 2
 
     # --- Finding segments ---
 
@@ -82,9 +81,9 @@ class ArchivedLogs:
             raise OffsetOutOfRange(f"offset {offset} of {partition.name} was deleted")
         if (part := self._known_part(partition, offset)) is not None:
             return part
-        error = StoreError(f"offset {offset} is not on this broker, and {REMOTE_METADATA_TOPIC} names no segment with it")
-        self._archive.failed(f"reading {partition.name} at offset {offset}", error)
-        raise error
+        problem = f"offset {offset} is not on this broker, and {REMOTE_METADATA_TOPIC} names no segment with it"
+        self._archive.failed(f"reading {partition.name} at offset {offset}", StoreError(problem))
+        raise StoreError(problem)
 
     async def copied_end(self, partition: Partition) -> Offset | None:
         tier = self._tier_of(partition)
@@ -92,7 +91,7 @@ class ArchivedLogs:
         return tier.copied_end if tier.copied_end > partition.log.earliest_offset else None
 
     async def end_after(self, partition: Partition, offset: Offset, *, is_in_leader: Callable[[LeaderEpoch, Offset], Awaitable[bool]]) -> RemoteEnd:
-        name, error = remote_name(partition), StoreError(f"no segment in the archive reaches offset {offset} of the leader's log")
+        name, problem = remote_name(partition), f"no segment in the archive reaches offset {offset} of the leader's log"
         for segment in sorted((await self._archive.topic.sync()).of(name).reaching(offset), key=lambda segment: segment.end_offset):
             if await is_in_leader(segment.epoch_at(segment.end_offset), segment.end_offset):
                 source = Source.of(name, segment)
@@ -102,13 +101,25 @@ class ArchivedLogs:
                     with self._files.checking(source, INDEXES):
                         return RemoteEnd(segment.end_offset, EpochCache.from_text(bytes(indexes.epochs).decode()).entries(), indexes.producers)
                 except (ObjectDamaged, ObjectMissing) as damage:  # The next segment may do.
-                    error = damage
-        raise error
+                    problem = str(damage)
+        raise StoreError(problem)
 
     # --- Fetches ---
 
     async def read(
-        self, partition: Partition, offset: Offset, *, size_bytes_max: int, end_offset: Offset, minimum_one_batch: bool, is_committed: bool
+        self, partition: Partition, offset: Offset, *, size_bytes_max: int, batch_bytes_max: int, end_offset: Offset, is_committed: bool
+    ) -> RemoteRecords:
+        try:
+            return await self._read(
+                partition, offset, size_bytes_max=size_bytes_max, batch_bytes_max=batch_bytes_max, end_offset=end_offset, is_committed=is_committed
+            )
+        except (ApiError, StoreError):
+            raise
+        except Exception as error:
+            raise StoreError(self._archive.unexpected.note(READING, error)) from None
+
+    async def _read(
+        self, partition: Partition, offset: Offset, *, size_bytes_max: int, batch_bytes_max: int, end_offset: Offset, is_committed: bool
     ) -> RemoteRecords:
         if offset >= end_offset:
             return RemoteRecords(b"")
@@ -120,10 +131,9 @@ class ArchivedLogs:
             head = await self._files.read(source, position, HEADER_BYTES) if position < source.segment.size_bytes else b""
             if not len(head) or parse_header(head).base_offset >= end_offset:  # The topic was once compacted.
                 return RemoteRecords(encode_skip(end_offset - 1, epoch=partition.log.epochs.epoch_at(end_offset - 1)))
-            size_bytes = max(min(size_bytes_max, READ_BYTES_MAX), size_at(head) if minimum_one_batch or size_at(head) <= size_bytes_max else 0)
-            if size_bytes < size_at(head):
-                return RemoteRecords(b"")
-            content = await self._files.read(source, position, size_bytes)
+            if size_at(head) > batch_bytes_max:
+                return RemoteRecords(b"", needed_bytes=size_at(head))
+            content = await self._files.read(source, position, max(min(size_bytes_max, READ_BYTES_MAX), size_at(head)))
             is_checked = (await self._files.manifest(source)).checksums is not None
             found = await in_slices(_whole_batches(content, end_offset=end_offset, segment_end=source.segment.end_offset, is_checked=is_checked))
         aborted = await self._aborted(partition, part, found.end_offset) if is_committed and found.has_transactions else ()
@@ -135,8 +145,17 @@ class ArchivedLogs:
         """Return the position of the first batch that has a record at or after `offset`, or the size of the segment."""
         position = await self._start_for(source, offset)
         while position < source.segment.size_bytes:
-            content = await self._batches_at(source, position)
-            for header, batch in iterate_batches(content):
+            header = await self._header_at(source, position)  # A large batch is not read for this.
+            if (
+                header.record_count
+                and header.last_offset >= offset
+                and (header.base_offset >= offset or header.record_count > header.last_offset_delta)
+            ):
+                return position
+            if header.last_offset < offset and header.size_bytes > SEARCH_BYTES and (await self._files.manifest(source)).checksums is not None:
+                position += header.size_bytes
+                continue
+            for header, batch in iterate_batches(await self._batches_at(source, position)):
                 if (
                     header.last_offset >= offset
                     and header.record_count
@@ -156,24 +175,29 @@ class ArchivedLogs:
         if not 0 < position < source.segment.size_bytes:
             return 0
         try:
-            return position if verify(await self._batches_at(source, position)).base_offset <= offset else 0
-        except CorruptMessage:  # The index of a segment from Kafka has no checksum.
+            if (await self._files.manifest(source)).checksums is None:  # The index of a segment from Kafka may be damaged.
+                verify(await self._batches_at(source, position))
+            return position if (await self._header_at(source, position)).base_offset <= offset else 0
+        except CorruptMessage:
             return 0
+
+    async def _header_at(self, source: Source, position: int) -> BatchHeader:
+        header = parse_header(await self._files.read(source, position, HEADER_BYTES))
+        if not HEADER_BYTES <= header.size_bytes <= source.segment.size_bytes - position:
+            raise CorruptMessage(f"the batch at byte {position} does not fit")
+        return header
 
     async def _batches_at(self, source: Source, position: int) -> Buffer:
         """Return at least one whole batch, and perhaps a part of another one."""
-        content = await self._files.read(source, position, max(HEADER_BYTES, min(SEARCH_BYTES, -position % BLOCK_BYTES or BLOCK_BYTES)))
-        size_bytes = parse_header(content).size_bytes
-        if not HEADER_BYTES <= size_bytes <= source.segment.size_bytes - position:
-            raise CorruptMessage(f"the batch at byte {position} does not fit")
-        return content if size_bytes <= len(content) else await self._files.read(source, position, size_bytes)
+        size_bytes = (await self._header_at(source, position)).size_bytes
+        return await self._files.read(source, position, max(size_bytes, min(SEARCH_BYTES, -position % BLOCK_BYTES or BLOCK_BYTES)))
 
     def _move_on(self, partition: Partition, source: Source, offset: Offset, next_offset: Offset, position: int) -> None:
         """Remember where a consumer continues, and read ahead of it: further with each fetch, but within its share of the cache."""
         now_ms, before = self._archive.clock.monotonic_ms(), self._cursors.pop((source.key, offset), None)
         reader_count = 1
         for cursor in reversed(self._cursors.values()):
-            if now_ms - cursor.read_ms > READER_MS or reader_count > self.partitions_per_fetch_max * 2:
+            if now_ms - cursor.read_ms > READER_MS or reader_count > self._files.cache.size_bytes_max // (2 * BLOCK_BYTES):
                 break
             reader_count += 1
         share = self._files.cache.size_bytes_max // (2 * BLOCK_BYTES * reader_count)
