@@ -55,7 +55,7 @@ groups:
       - alert: ArchiveBehind
         expr: kafka_server_archive_unarchived_age_seconds > kafka_server_archive_interval_seconds
         for: 5m
-        annotations: {summary: "The archive lacks the last {{ $value }} seconds of the node at {{ $labels.instance }}. Run raftlog doctor."}
+        annotations: {summary: "The archive may lack the last {{ $value }} seconds of the node at {{ $labels.instance }}. Run raftlog doctor."}
       - alert: ArchiveFails
         expr: kafka_server_archive_problems > 0
         for: 5m

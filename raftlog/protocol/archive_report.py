@@ -18,6 +18,7 @@ CHARACTERS_MAX: Final = 1000  # In the URL, and in each error.
 # The kinds of problems. A reader treats an unknown one like OUTAGE.
 OUTAGE: Final = "outage"
 CLAIM: Final = "claim"
+REFUSED: Final = "refused"
 DAMAGE: Final = "damage"
 PARTITION: Final = "partition"
 TOPIC: Final = "topic"
@@ -38,6 +39,7 @@ class Late(msgspec.Struct, frozen=True):
     partition: str
     unarchived_ms: int
     is_held: bool = False
+    is_age_known: bool = True  # Otherwise `unarchived_ms` is an estimate.
 
 
 class Stray(msgspec.Struct, frozen=True):
@@ -63,6 +65,8 @@ class ArchiveReport(msgspec.Struct, frozen=True, kw_only=True):
     is_read_only: bool = False
     unarchived_ms: int = 0
     state_behind_ms: int = 0  # For how long changes of topics, configs, ACLs and users have waited.
+    is_claimed: bool = True  # False before the store has confirmed the claim, and while it refuses it.
+    is_age_known: bool = True  # Otherwise the two times are estimates, and a restore may lack more.
     late: tuple[Late, ...] = ()
     problems: tuple[Problem, ...] = ()
     strays: tuple[Stray, ...] = ()

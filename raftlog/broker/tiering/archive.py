@@ -7,7 +7,7 @@ import logging
 from collections.abc import AsyncIterable, AsyncIterator, Sequence
 from typing import Final
 
-from raftlog.broker.tiering.claim import Claim
+from raftlog.broker.tiering.claim import Claim, Refused
 from raftlog.broker.tiering.metadata_topic import MetadataTopic
 from raftlog.broker.tiering.pace import Pace
 from raftlog.broker.tiering.unexpected import UnexpectedErrors
@@ -47,6 +47,7 @@ class Archive:
         self.is_leaving = False  # This broker's stop has begun. Others may stop, too, so failures are no errors.
         self.is_stopping = False  # Records do not wait for the interval any more.
         self.pause = Pace(self.clock, lambda: self.is_stopping).pause
+        self._refused: set[str] = set()
         self._copy_throttle = Throttle(settings.remote_log_manager_copy_max_bytes_per_second, now_ms=self.clock.monotonic_ms())
         self._fetch_throttle = Throttle(settings.remote_log_manager_fetch_max_bytes_per_second, now_ms=self.clock.monotonic_ms())
 
@@ -59,6 +60,16 @@ class Archive:
     def look_ms(self) -> float:
         """The pause between two looks at the partitions."""
         return min(self.settings.remote_log_manager_task_interval_ms, self.settings.archive_interval_ms / 10)
+
+    @property
+    def refused_work(self) -> set[str]:
+        """The work in `problems` that fails because the archive is missing, or is not this cluster's."""
+        return self._refused & self.problems.keys()
+
+    @property
+    def is_claimed(self) -> bool:
+        """True if the store has confirmed the claim since this broker's start, and does not refuse it now."""
+        return bool(self.claim.generation) and not self.refused_work
 
     def retry_ms(self, failure_count: int) -> int:
         """Return the monotonic time of the next attempt after so many failures in a row."""
@@ -79,6 +90,7 @@ class Archive:
                 return
             logger.log(logging.INFO if self.is_leaving else logging.ERROR, "%s failed, and is tried again: %s", work, error)
         self.problems[work] = str(error)
+        (self._refused.add if isinstance(error, Refused) else self._refused.discard)(work)
 
     def succeeded(self, work: str) -> None:
         if self.problems.pop(work, None) is not None:

@@ -111,13 +111,20 @@ class Led:
         since_ms = (self.committed.since_ms(end_offset) or self._elected_ms) if end_offset >= self.leading.epoch_start_offset else 0
         return max(min(since_ms, self._sure_ms), 0 if self.head is None else self.head.complete_ms)
 
-    def unarchived_ms(self) -> int:
-        """Return for how long committed records have been waiting for the archive, at most."""
-        end_offset = self.archived_end()
-        if end_offset >= self.partition.high_watermark:
+    def unarchived_ms_max(self) -> int | None:
+        """Return for how long committed records have been waiting for the archive, at most. Return None if this broker can't know."""
+        end_offset, tier = self.archived_end(), self.tier
+        if self.head is not None and self.head.stamp.generation != self._archive.claim.generation:
+            return None
+        if self.is_sure and end_offset >= max(self.partition.high_watermark, self.leading.epoch_start_offset):
             return 0
-        since_ms = self.committed.since_ms(end_offset) or (0 if self.head is None else self.head.complete_ms) or self._assumed_ms
-        return max(1, self._archive.clock.wall_ms() - since_ms)
+        since_ms = max(self.complete_ms(end_offset), (tier and tier.in_sync.since_ms(end_offset)) or 0)
+        return max(1, self._archive.clock.wall_ms() - since_ms) if since_ms else None
+
+    def unarchived_ms(self) -> int:
+        """Return that time, or an estimate if it is unknown."""
+        known_ms = self.unarchived_ms_max()
+        return max(1, self._archive.clock.wall_ms() - self._assumed_ms) if known_ms is None else known_ms
 
     def bytes_from(self, offset: Offset) -> int:
         """Return about how many bytes the log has from an offset on. The records of a segment are taken to have one size."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 from collections import defaultdict
 from collections.abc import Generator
@@ -10,13 +11,18 @@ from raftlog.broker.tiering.remote_files import READING
 from raftlog.broker.tiering.renewals import CLAIMING
 from raftlog.broker.tiering.tier import Tier
 from raftlog.broker.tiering.tiering import SYNCING, Tiering
+from raftlog.core.tiering.owners import NOT_FOUND
 from raftlog.protocol import archive_report as kinds
 from raftlog.protocol.archive_report import ArchiveReport, Filling, Late, Problem, Stray
 
 
-def unarchived_ms(tiering: Tiering) -> Generator[None, None, int]:
-    """Return the longest time for which records that this broker leads, or changes of the metadata, have waited. Works in slices."""
-    return max((tiering.keeper.behind_ms(), (yield from tiering.status()).unarchived_ms))
+def unarchived_ms(tiering: Tiering) -> Generator[None, None, float]:
+    """Return the longest time for which records that this broker leads, or changes of the metadata, have waited. Works in slices.
+
+    The result is infinite if the broker can't know it.
+    """
+    status = yield from tiering.status()
+    return max(tiering.keeper.behind_ms(), status.unarchived_ms) if status.is_age_known else math.inf
 
 
 def report(tiering: Tiering) -> Generator[None, None, ArchiveReport]:
@@ -32,14 +38,18 @@ def report(tiering: Tiering) -> Generator[None, None, ArchiveReport]:
             paces[os.path.dirname(os.path.abspath(log.directory))] += tier.committed.offsets_per_s() * offset_bytes
         yield
     unexpected = (Problem(kinds.UNEXPECTED, work, error) for work, error in archive.unexpected.recent().items())
+    refused = {work for work in archive.refused_work if NOT_FOUND not in archive.problems[work]}  # A missing archive is an outage.
+    problems = (Problem(kinds.REFUSED if work in refused else _kind_of(work), work, error) for work, error in archive.problems.items())
     return ArchiveReport(
         url=settings.archive_url,
         interval_ms=settings.archive_interval_ms,
         is_read_only=settings.archive_read_only,
         unarchived_ms=status.unarchived_ms,
         state_behind_ms=tiering.keeper.behind_ms(),
-        late=tuple(Late(str(each.name), each.unarchived_ms, each.is_held) for each in late[: kinds.ITEMS_MAX]),
-        problems=(*unexpected, *sorted((Problem(_kind_of(work), work, error) for work, error in archive.problems.items()), key=_is_narrow)),
+        is_claimed=status.is_claimed,
+        is_age_known=status.is_age_known,
+        late=tuple(Late(str(each.name), each.unarchived_ms, each.is_held, each.is_age_known) for each in late[: kinds.ITEMS_MAX]),
+        problems=(*unexpected, *sorted(problems, key=_is_narrow)),
         strays=tuple(
             Stray(str(each.name), each.strays.segment_count, each.strays.first_key) for each in status.partitions if each.strays.segment_count
         ),

@@ -31,6 +31,7 @@ class Tier:
         self.copied_end: Offset = 0  # The archive has all local records below it.
         self.committed = Waiting(now_ms)
         self.stable = Waiting(None)  # A restarted broker can't know how long records have waited, so it uploads them at once.
+        self.in_sync = Waiting(None)  # The ends of this log while it was in the ISR. No leader had committed more at these times.
         self.retries: dict[str, tuple[int, int]] = {}  # For each kind of work: its failures in a row, and the monotonic time of the next attempt.
         self.pending: Extract | None = None  # An upload that has started, and is tried again after a failure.
         self.pending_for: LeaderState | None = None
@@ -76,6 +77,11 @@ class Tier:
         """Note how far the log is at this wall time. Followers do so, too, because they may become the leader."""
         self.committed.note(self.partition.high_watermark, now_ms=now_ms)
         self.stable.note(self.partition.last_stable_offset, now_ms=now_ms)
+
+    def note_in_sync(self, *, now_ms: int) -> None:
+        """Note that this replica is in the ISR at this wall time."""
+        self.in_sync.note(self.partition.log.log_end_offset, now_ms=now_ms)
+        self.in_sync.since_ms(self.copied_end)  # This drops the marks that are no longer needed, so that the others stay dense.
 
     def unarchived_ms(self, now_ms: int) -> int:
         """Return for how long committed records have been waiting for the archive, at most. A restarted broker counts from its start."""

@@ -94,6 +94,7 @@ class Tiering:
         self.removals = Removals(self.archive, replicas)
         self.keeper = Keeper(self.archive, self.removals, metadata, controller)
         self._replicas = replicas
+        self._metadata = metadata
         self._busy: set[tuple[str, Tier]] = set()
         self._retention_ms = environment.clock.expiry_ms()  # When the retention was last applied.
         self._background, self._work = BackgroundTasks(), BackgroundTasks()
@@ -123,6 +124,8 @@ class Tiering:
                 yield
         return Status(
             partitions=tuple(partitions),
+            is_state_known=not self.keeper.is_active or self.keeper.state_written_ms is not None,
+            is_claimed=archive.is_claimed,
             problems=archive.problems | archive.unexpected.recent(),
             copies=archive.copies,
             fetches=archive.fetches,
@@ -201,6 +204,9 @@ class Tiering:
         partition, clock = tier.partition, self.archive.clock
         await tier.update(catalog)
         tier.note_time(now_ms=clock.wall_ms())
+        known = self._metadata.image.partition(partition.name)
+        if known is not None and self.archive.settings.node_id in known.isr and not self._replicas.is_cut_off:
+            tier.note_in_sync(now_ms=clock.wall_ms())
         if partition.leading is not None and partition.log.config.remote_storage_enable:
             await self.removals.move_start(tier, catalog.of(tier.name), applies_retention=applies_retention)
         if not self._is_hosted(partition):

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple, TypeAlias
 
 from raftlog.ids import REMOTE_METADATA_TOPIC
-from raftlog.protocol.archive_report import CLAIM, DAMAGE, OUTAGE, PARTITION, TOPIC, UNEXPECTED, ArchiveReport, Problem
+from raftlog.protocol.archive_report import CLAIM, DAMAGE, OUTAGE, PARTITION, REFUSED, TOPIC, UNEXPECTED, ArchiveReport, Problem
 from raftlog.text.display import counted, duration_text, size_text
 
 from ..facts import Facts
@@ -32,8 +32,12 @@ ADVICE: Final = {
     ),
     CLAIM: _Advice(
         "can't claim the archive",
-        "Nothing is uploaded or deleted meanwhile. Either the store is down, or a restore or a copy of this cluster's directories has the "
-        "archive. In the second case, stop the cluster that should not use it.",
+        "Nothing is uploaded or deleted meanwhile. Check the store or the mount, and the controllers; the claim is tried again.",
+    ),
+    REFUSED: _Advice(
+        "may not write to the archive",
+        "Nothing is uploaded or deleted, so new records have no backup, and tiered topics fill the disks. Older records can be read as long as "
+        "the archive has them. This lasts until you do what the error says.",
     ),
     DAMAGE: _Advice(
         "found a damaged object in the archive",
@@ -73,13 +77,33 @@ def check_archive(facts: Facts) -> Iterator[Finding]:
 
 
 def archive_notes(facts: Facts) -> Iterator[str]:
-    """Yield the present figure of what could be lost."""
-    if writing := [report for report in _reports(facts).values() if not report.is_read_only]:
-        behind_ms = max(max(report.unarchived_ms, report.state_behind_ms) for report in writing)
-        lacks = f"lacks at most the last {_time_text(max(behind_ms, 1000))}" if behind_ms else "is up to date"
-        unknown = sorted(facts.live - (facts.archives or {}).keys())
-        but = f", not counting {listed(unknown, 'broker')}" if unknown else ""
-        yield f"the archive {writing[0].url} {lacks}{but} (archive.interval.ms is {_time_text(writing[0].interval_ms)})"
+    """Yield the present figure of what could be lost. It is never less than the truth."""
+    if not (writing := {node: report for node, report in _reports(facts).items() if not report.is_read_only}):
+        return
+    first = next(iter(writing.values()))
+    if reason := _why_unknown(facts, writing):
+        yield f"how much the archive {first.url} lacks is unknown, because {reason}"
+        return
+    behind_ms = max(max(report.unarchived_ms, report.state_behind_ms) for report in writing.values())
+    last = f"the last {_time_text(max(behind_ms, 1000))}"
+    if any(report.problems for report in writing.values()):
+        lacks = f"lacks {last}, and more if it has lost objects" if behind_ms else "has got all records, but may have lost objects"
+    else:
+        lacks = f"lacks at most {last}" if behind_ms else "is up to date"
+    yield f"the archive {first.url} {lacks} (archive.interval.ms is {_time_text(first.interval_ms)})"
+
+
+def _why_unknown(facts: Facts, writing: Reports) -> str | None:
+    if nodes := [node for node, report in writing.items() if not report.is_claimed]:
+        after_start = "" if any(report.problems for report in writing.values()) else " yet. After a start, that takes up to 75 s"
+        return f"it has not confirmed the claim of {listed(nodes, 'broker')}{after_start}"
+    if nodes := sorted(facts.live - writing.keys()):
+        return f"there is no figure from {listed(nodes, 'broker')}"
+    if leaderless := [str(each.name) for each in facts.partitions or () if each.leader < 0]:
+        return f"{some(leaderless, 'partition')} {verb(len(leaderless), 'has', 'have')} no leader"
+    if nodes := [node for node, report in writing.items() if not report.is_age_known]:
+        return f"{listed(nodes, 'broker')} {verb(len(nodes), 'has', 'have')} not caught up with the uploads since a start or an election"
+    return None
 
 
 def _reports(facts: Facts) -> Reports:
@@ -127,7 +151,8 @@ def _late(reports: Reports) -> Iterator[Finding]:
         if not (chosen := [each for each in late if each.is_held == is_held]):
             continue
         names = [each.partition for each in chosen]
-        text = f"the archive lacks the last {_time_text(chosen[0].unarchived_ms)} of {listed(names, 'partition')}"
+        lacks = "lacks" if all(each.is_age_known for each in chosen) else "may lack more than"
+        text = f"the archive {lacks} the last {_time_text(chosen[0].unarchived_ms)} of {listed(names, 'partition')}"
         meaning = f"These records are lost if all machines are. They should be archived within {interval} (archive.interval.ms)."
         if is_held:
             fixes = (Fix("raftlog transactions list", "shows the open ones"), Fix("raftlog transactions find-hanging", "finds those that never end"))
@@ -138,7 +163,7 @@ def _late(reports: Reports) -> Iterator[Finding]:
             causes = "The store is down or too slow, or remote.log.manager.copy.max.bytes.per.second or a topic's remote.copy.lag.ms delays them."
             yield Finding(Level.WARNING, text, f"{meaning} {causes}", (MANUAL,), tuple(names))
     if behind_ms := max((report.state_behind_ms for report in reports.values() if report.state_behind_ms > report.interval_ms), default=0):
-        text = f"the archive lacks the changes of topics, configs, ACLs and users of the last {_time_text(behind_ms)}"
+        text = f"the archive lacks the changes of topics, configs, ACLs and users of at least the last {_time_text(behind_ms)}"
         yield Finding(Level.WARNING, text, "A restore would not have them.", (MANUAL,))
 
 

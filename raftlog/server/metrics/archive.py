@@ -33,7 +33,9 @@ FIGURES: Final[tuple[tuple[str, str, Callable[[Tiering], float]], ...]] = (
         lambda tiering: tiering.archive.settings.archive_interval_ms / 1000,
     ),
 )
-AGE: Final = "For how long the oldest record led here, or change of the metadata, has waited for the archive: what a restore would lack."
+AGE: Final = (
+    "For how long the oldest record led here, or change of the metadata, has waited for the archive: what a restore would lack. +Inf: unknown."
+)
 OF_TOPICS: Final = {
     "kafka_server_remote_copy_lag_bytes": "Bytes of the closed segments that wait for their upload, in the tiered partitions led here.",
     "kafka_server_remote_copy_lag_segments": "The number of these segments.",

@@ -130,7 +130,7 @@ WRONG: dict[str, tuple[dict[str, Any], list[str]]] = {
             "broker 2 only reads the archive: archive.read.only is true",
             "the archive lacks the last 15m 0s of partition orders-0",
             "the archive lacks the last 10m 0s of partition orders-3, because of open transactions",
-            "the archive lacks the changes of topics, configs, ACLs and users of the last 6m 40s",
+            "the archive lacks the changes of topics, configs, ACLs and users of at least the last 6m 40s",
             "while uploads are behind, the disk of broker 1 lasts for 2d 12h",
             "2 remote segments of partition orders-0 are not part of the log, such as a/0/c.log",
         ],
@@ -374,7 +374,26 @@ def test_the_archive_is_mentioned_only_if_there_is_one_or_must_be() -> None:
     assert finding.text == "archive.url is not set on brokers 1, 2 and 3, but topic orders is tiered"
     facts = changed(archives={node: ArchiveReport(url="/a", interval_ms=300_000, unarchived_ms=node * 21_000) for node in (1, 2)})
     assert examine(facts) == []
-    assert list(archive_notes(facts)) == ["the archive /a lacks at most the last 42s, not counting broker 3 (archive.interval.ms is 5m 0s)"]
+    assert list(archive_notes(facts)) == ["how much the archive /a lacks is unknown, because there is no figure from broker 3"]
+
+
+@pytest.mark.parametrize(
+    ("of_report", "of_facts", "text"),
+    [
+        ({}, {}, "the archive /a is up to date (archive.interval.ms is 5m 0s)"),
+        ({"unarchived_ms": 42_000}, {}, "lacks at most the last 42s"),
+        ({"unarchived_ms": 42_000, "problems": (Problem("outage", "uploading", "down"),)}, {}, "lacks the last 42s, and more if"),
+        ({"problems": (Problem("damage", "reading a/0/b", "missing"),)}, {}, "may have lost objects"),
+        ({"is_claimed": False}, {}, "unknown, because it has not confirmed the claim of broker 2 yet"),
+        ({"is_age_known": False}, {}, "unknown, because broker 2 has not caught up"),
+        ({"is_read_only": True}, {}, "unknown, because there is no figure from broker 2"),
+        ({}, {"partitions": [partition("orders-0", (1,))._replace(leader=-1)]}, "unknown, because partition orders-0 has no leader"),
+    ],
+)
+def test_the_figure_of_the_archive_promises_only_what_is_known(of_report: dict[str, Any], of_facts: dict[str, Any], text: str) -> None:
+    archives = {node: ArchiveReport(url="/a", interval_ms=300_000, **(of_report if node == 2 else {})) for node in (1, 2, 3)}
+    (note,) = archive_notes(changed(archives=archives, **of_facts))
+    assert text in note
 
 
 def test_an_unexpected_error_of_the_archive_is_not_taken_for_an_outage() -> None:

@@ -1,0 +1,86 @@
+"""What brokers say about the records that a restore would lack: never less than the truth. Under the virtual clock."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import random
+
+import pytest
+
+from raftlog.broker.tiering.report import report, unarchived_ms
+from raftlog.doctor.checks.archive import archive_notes, check_archive
+from raftlog.doctor.facts import Facts
+from raftlog.slices import at_once
+from raftlog.storage.archived_cluster import take_over
+from raftlog.testing.simulation.memory_store import StoreFault
+from tests.simulation.cluster.tiering.scenes import Scene, on_stage
+
+BOTH_KINDS = pytest.mark.parametrize("configs", [{"remote_storage_enable": "false"}, {"local_retention_bytes": -2}], ids=["copied", "tiered"])
+
+
+def figure_ms(scene: Scene) -> float:
+    return at_once(unarchived_ms(scene.tiering()))
+
+
+def facts(scene: Scene) -> Facts:
+    return Facts(archives={node_id: at_once(report(scene.tiering(node_id))) for node_id in scene.cluster.running})
+
+
+async def until_archived(scene: Scene) -> None:
+    await scene.until(lambda: "is up to date" in next(archive_notes(facts(scene))))
+
+
+@BOTH_KINDS
+@pytest.mark.parametrize("prefixes", [("",), ("events", "raftlog/copies/events")], ids=["outage", "only this topic fails"])
+@on_stage()
+async def test_a_restart_does_not_make_waiting_records_younger(scene: Scene, configs: dict[str, object], prefixes: tuple[str, ...]) -> None:
+    await scene.create(**configs)
+    await until_archived(scene)
+    scene.store.set_fault(StoreFault.DOWN, only=lambda _, key: key.startswith(prefixes))
+    await scene.write(1)
+    await asyncio.sleep(20)
+    assert 20_000 <= figure_ms(scene) < 21_000
+    await scene.cluster.stop(1)
+    await scene.start(1)
+    for _ in range(20):
+        assert figure_ms(scene) == math.inf and "is unknown" in next(archive_notes(facts(scene)))
+        await asyncio.sleep(0.5)
+    assert any("may lack more than the last" in finding.text for finding in check_archive(facts(scene)))
+    scene.store.set_fault(None)
+    await until_archived(scene)
+    assert figure_ms(scene) == 0
+
+
+@pytest.mark.parametrize("was_in_sync", [True, False])
+@on_stage(3)
+async def test_a_new_leader_of_a_tiered_partition_knows_the_age_only_if_it_was_in_sync(scene: Scene, was_in_sync: bool) -> None:
+    await scene.create(*((1, 2) if was_in_sync else (1,)), local_retention_bytes=-2)
+    await until_archived(scene)
+    await asyncio.sleep(1)
+    scene.store.set_fault(StoreFault.DOWN)
+    await scene.write(1)
+    await asyncio.sleep(20)
+    await scene.move_to(2, 1)
+    await asyncio.sleep(1)
+    assert 21_000 <= figure_ms(scene) < 23_000 if was_in_sync else figure_ms(scene) == math.inf
+
+
+@pytest.mark.parametrize("change", ["older", "taken over", "empty"])
+@on_stage(3)
+async def test_an_archive_that_refuses_the_cluster_is_not_up_to_date(scene: Scene, change: str) -> None:
+    await scene.create()
+    await until_archived(scene)
+    older = dict(scene.store.objects)
+    await scene.write(1)
+    await asyncio.sleep(10)
+    await until_archived(scene)
+    if change == "taken over":
+        await take_over(scene.store.client(), cluster_id="other", now_ms=0, random=random.Random(0))
+    else:
+        scene.store.objects.clear()
+        scene.store.objects.update(older if change == "older" else {})
+    await asyncio.sleep(30)
+    assert figure_ms(scene) == math.inf and "is unknown" in next(archive_notes(facts(scene)))
+    (finding,) = [each for each in check_archive(facts(scene)) if each.is_cause]
+    assert ("catch up by themselves" in finding.meaning) == (change == "empty")
