@@ -7,7 +7,7 @@ A whole cluster, for `raftlog up`, `status` and `down`:
   up_watch.py       asks the nodes for their state         beside.py        runs the console (lazy_console.py) and the registry
   first_start.py    cleans up after a failed first start   last_start.py    what the last start has noted
   base_port.py      moves its ports                        growth.py        adds nodes
-  vanished.py       notices lost nodes
+  vanished.py       notices lost nodes                     last_uploads.py  whether its stop has left records out of the archive
 
 A new cluster from an archive:
   restore.py        the order of the steps                 restore_files.py its options and its directory

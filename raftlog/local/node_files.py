@@ -20,6 +20,7 @@ from raftlog.text.lists import join_list, split_paths
 
 META_PROPERTIES: Final = "meta.properties"
 CONFIG_FILE: Final = "server.properties"
+LOG_FILE: Final = "node.log"  # Beside it, for a node of `raftlog up`.
 DATA_DIRECTORY: Final = "data"
 FOLDER: Final = "security"  # Has the secrets of a cluster that was created with --secure.
 AUTHORITY_FILE: Final = "ca.pem"  # In that folder.

@@ -19,7 +19,8 @@ from .archive_options import of_store
 from .beside import Beside
 from .cluster_files import ClusterFiles, prepare_cluster
 from .first_start import READY_S_MAX, FirstStart
-from .node_files import config_of
+from .last_uploads import LastUploads
+from .node_files import LOG_FILE, config_of
 from .running import RESTORE_FOLDER, locked
 from .supervisor import NodeProcess, NodeState, Supervisor
 from .up_options import UpOptions
@@ -27,7 +28,6 @@ from .up_watch import ClusterView, Watch
 
 TICK_S: Final = 0.05
 STOP_AGAIN_S: Final = 0.5
-LOG_FILE: Final = "node.log"
 
 
 @dataclass(frozen=True)
@@ -117,9 +117,12 @@ def run_cluster(cluster: OpenCluster, observer: Observer, stop: Stop) -> bool:
     finally:
         watch.close()
         beside.close()
+        last_uploads = LastUploads(options.directory)
         events = supervisor.stop(impatient=stop.is_impatient)
     for event in events:
         observer.event(event.kind, event.text, node=event.node_id)
+    if (warning := last_uploads.warning()) is not None:
+        observer.event("archive", warning)
     observer.event("stopped", "stopped")
     return was_asked
 

@@ -15,6 +15,10 @@ CONFIG_NAME: Final = "raftlog.archive"
 ITEMS_MAX: Final = 20  # In each list.
 CHARACTERS_MAX: Final = 1000  # In the URL, and in each error.
 
+# A broker logs one of these at a clean stop, and `raftlog down` looks for them.
+LEFT_NOTHING: Final = "at this stop, nothing waits for the archive"
+LEFT_SOMETHING: Final = "at this stop, the archive may lack"
+
 # The kinds of problems. A reader treats an unknown one like OUTAGE.
 OUTAGE: Final = "outage"
 CLAIM: Final = "claim"

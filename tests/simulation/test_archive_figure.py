@@ -5,12 +5,15 @@ from __future__ import annotations
 import asyncio
 import math
 import random
+from unittest import mock
 
 import pytest
 
+from raftlog.broker.tiering import leaving
 from raftlog.broker.tiering.report import report, unarchived_ms
 from raftlog.doctor.checks.archive import archive_notes, check_archive
 from raftlog.doctor.facts import Facts
+from raftlog.protocol.archive_report import LEFT_NOTHING
 from raftlog.slices import at_once
 from raftlog.storage.archived_cluster import take_over
 from raftlog.testing.simulation.memory_store import StoreFault
@@ -84,3 +87,47 @@ async def test_an_archive_that_refuses_the_cluster_is_not_up_to_date(scene: Scen
     assert figure_ms(scene) == math.inf and "is unknown" in next(archive_notes(facts(scene)))
     (finding,) = [each for each in check_archive(facts(scene)) if each.is_cause]
     assert ("catch up by themselves" in finding.meaning) == (change == "empty")
+
+
+async def last_words(scene: Scene) -> str:
+    """Stop the only broker, and return what it says about the archive."""
+    with mock.patch.object(leaving, "logger") as logger:
+        await scene.cluster.stop(1)
+    ((_, (text, *values), _),) = logger.method_calls
+    return text % tuple(values)
+
+
+@BOTH_KINDS
+@pytest.mark.parametrize(
+    ("case", "text"),
+    [
+        ("works", LEFT_NOTHING),
+        ("down", "the last records of 1 partition, such as events-0"),
+        ("late record", "the last records of 1 partition, such as events-0"),
+        ("just started", "has not confirmed"),
+        ("new config", "the last changes of topics"),
+    ],
+)
+@on_stage()
+async def test_a_broker_says_at_its_stop_what_the_archive_lacks(scene: Scene, configs: dict[str, object], case: str, text: str) -> None:
+    await scene.create(**configs)
+    await until_archived(scene)
+    broker = scene.cluster.nodes[1].broker
+    leave = broker.leave
+
+    async def write_and_leave() -> None:
+        await scene.write(1)
+        await leave()
+
+    if case == "just started":
+        await last_words(scene)
+        await scene.start(1)
+    elif case == "late record":
+        broker.leave = write_and_leave
+    elif case == "down":
+        scene.store.set_fault(StoreFault.DOWN)
+    elif case == "new config":
+        scene.store.set_fault(StoreFault.DOWN, only=lambda _, key: key.startswith("raftlog/state/"))
+        await scene.configure(retention_ms=10**10)
+    await scene.write(1)
+    assert text in await last_words(scene)

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import typer
 
+from raftlog.local.last_uploads import LastUploads
 from raftlog.local.machine_files import check_not_machine
 from raftlog.local.running import stop_cluster
 
 from ...command import CommandSession, command
-from ...terminal.output import StatusLine, print_json, print_text
+from ...terminal.output import StatusLine, print_json, print_text, print_warning
 from .options import DIRECTORY_DEFAULT, DirectoryOption
 
 
@@ -20,9 +21,13 @@ def down(session: CommandSession, directory: DirectoryOption = DIRECTORY_DEFAULT
     """Stop the cluster of `raftlog up` in a directory, and wait for its end. Its data stays."""
     directory = directory.absolute()
     check_not_machine(directory)
+    last_uploads = LastUploads(directory)
     process = stop_cluster(directory, status=StatusLine())
+    warning = None if process is None else last_uploads.warning()
     if session.as_json:
-        print_json({"directory": str(directory), "process": process})
+        print_json({"directory": str(directory), "process": process} | ({} if warning is None else {"warning": warning}))
     else:
         print_text(f"no cluster runs in {directory}" if process is None else f"stopped the cluster in {directory}")
+        if warning is not None:
+            print_warning(f"warning: {warning}")
     return 0

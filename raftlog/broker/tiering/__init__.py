@@ -17,6 +17,7 @@ led.py              how one such partition gets into the archive, and how far it
 copy.py             a leader keeps the copy of a partition that is not tiered
 schemas.py          keeps records out of the archive until it has their schemas
 progress.py         tells a later restore where the partitions begin and end
+leaving.py          says at a stop whether the archive has all records
 status.py           describes how far one partition is in the archive
 remote_logs.py      serves fetches, searches by time and new followers
 remote_files.py     the objects of remote segments, checked and cached

@@ -59,6 +59,11 @@ class Keeper:
         """The wall time of the newest state, if this broker has written it."""
         return None if self._written is None else self._written.head.written_ms
 
+    @property
+    def has_urgent_changes(self) -> bool:
+        """True if the archive may lack changes that a restore should have."""
+        return self.is_active and (self._written is None or self._urgent_offset > self._written.image.offset)
+
     def behind_ms(self) -> int:
         """Return for how long changes of the metadata have been waiting for the archive. A new keeper counts from its election."""
         return 0 if self._changed_ms is None or not self.is_active else self._archive.clock.monotonic_ms() - self._changed_ms

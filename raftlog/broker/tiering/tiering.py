@@ -22,6 +22,7 @@ from raftlog.broker.tiering.archive import PARTITIONS_PER_SLICE, QUIET_FAILURES,
 from raftlog.broker.tiering.claim import Claim
 from raftlog.broker.tiering.copies import Copies
 from raftlog.broker.tiering.keeper import Keeper
+from raftlog.broker.tiering.leaving import Leaving
 from raftlog.broker.tiering.led import Mode
 from raftlog.broker.tiering.metadata_topic import MetadataTopic
 from raftlog.broker.tiering.progress import REPORTING, ProgressWriter
@@ -95,6 +96,7 @@ class Tiering:
         self.keeper = Keeper(self.archive, self.removals, metadata, controller)
         self._replicas = replicas
         self._metadata = metadata
+        self._leaving: Leaving | None = None
         self._busy: set[tuple[str, Tier]] = set()
         self._retention_ms = environment.clock.expiry_ms()  # When the retention was last applied.
         self._background, self._work = BackgroundTasks(), BackgroundTasks()
@@ -135,6 +137,7 @@ class Tiering:
     async def finish(self) -> None:
         """Before a clean stop, upload what is waiting. This takes two seconds at most."""
         self.archive.is_leaving = True
+        self._leaving = Leaving(self.archive, self._replicas, self.copies)
         if not self.archive.claim.generation:  # It has never been allowed to write.
             return
         self.archive.is_stopping = True
@@ -150,8 +153,11 @@ class Tiering:
         with suppress(TimeoutError, StoreError):
             async with asyncio.timeout(LAST_PROGRESS_MS / 1000):
                 await self.progress.write()
+        self._leaving.lacks_metadata = self.keeper.has_urgent_changes
 
     async def close(self) -> None:
+        if self._leaving is not None:
+            self._leaving.log()
         groups = (self._background, self._work, self.copies.work)
         for tasks in groups:
             tasks.cancel()
