@@ -17,6 +17,7 @@ from .findings import listed
 
 if TYPE_CHECKING:
     from raftlog.config.node import Settings
+    from raftlog.core.metadata.image import MetadataImage
 
 
 def archive_reports(brokers: Brokers) -> dict[int, ArchiveReport | None]:
@@ -31,13 +32,26 @@ def archive_reports(brokers: Brokers) -> dict[int, ArchiveReport | None]:
     return found
 
 
-def damages_of_archive(brokers: Sequence[Settings]) -> Iterator[Damage]:
-    """Report brokers of one directory that disagree about their archive, and a directory that is missing. No bucket is asked."""
+def damages_of_archive(brokers: Sequence[Settings], image: MetadataImage) -> Iterator[Damage]:
+    """Report brokers of one directory that disagree about their archive, and a directory that is missing or empty. No bucket is asked."""
+    from raftlog.core.tiering.owners import has_claimed, link_key, tokens_of
+
     urls = {url: [each.node_id for each in brokers if each.archive_url == url] for url in sorted({each.archive_url for each in brokers})}
     if len(urls) > 1:
         places = "; ".join(f"{url or 'not set'} on {listed(nodes, 'broker')}" for url, nodes in urls.items())
         yield Damage(f"archive.url is {places}", "All brokers need the same archive. If a topic is tiered, one without it is refused.")
     for place in map(parse_url, filter(None, urls)):
+        meaning = "The nodes start, but nothing is archived, and records that have left the disks can't be read. Mount its drive."
         if isinstance(place, str) and not os.path.isdir(place):
-            meaning = "The nodes start, but nothing is archived, and records that have left the disks can't be read. Mount its drive."
             yield Damage(f"the archive {place} is missing", meaning, path=place)
+        elif isinstance(place, str) and has_claimed(tokens_of(image)) and _is_missing(os.path.join(place, link_key(0))):
+            yield Damage(f"{place} has no archive, although the cluster has claimed one there", meaning, path=place)
+
+
+def _is_missing(path: str) -> bool:
+    """A file that this user may not see is not missing."""
+    try:
+        os.stat(path)
+    except OSError as error:
+        return isinstance(error, FileNotFoundError)
+    return False

@@ -31,6 +31,7 @@ from raftlog.errors import ConfigError
 from raftlog.ids import TopicPartition
 from raftlog.local.machine_files import configs_in, why_not_all_start
 from raftlog.local.node_files import CONFIG_FILE, DATA_DIRECTORY, META_PROPERTIES, log_directories, read_properties, remembered_cluster_id
+from raftlog.local.running import RESTORE_FOLDER
 from raftlog.system.file_systems import is_read_only, space_of
 from raftlog.system.shells import SHELL
 from raftlog.text.display import size_text
@@ -63,6 +64,9 @@ def read_directory(path: Path) -> Facts:
     """Read the facts about the node in a directory, or about all nodes of a machine or of `raftlog up`. Raises ClientError."""
     facts = Facts()
     try:
+        if (path / RESTORE_FOLDER).exists():
+            meaning = "The cluster does not start. Unless `raftlog restore` is still running, repeat that command, or delete the directory."
+            return Facts(damages=[Damage(f"the restore into {path} has not finished", meaning, path=str(path))])
         nodes = nodes_in(path)
         facts.is_raftlog = any(is_of_raftlog(place) for node in nodes for place in node.directories)
         damages: list[Damage] = []
@@ -83,12 +87,13 @@ def read_directory(path: Path) -> Facts:
         unfit = why_not_all_start(path) if (path / CONFIG_FILE).exists() else []
         damages += [Damage(text, "Not all brokers of this machine can start.", path=str(path)) for text in unfit]
         unknown = load(UNKNOWN_NODE)
-        damages += damages_of_archive([settings for _, settings in metadata if settings.is_broker and settings != unknown])
+        latest = max(metadata, key=lambda found: found[0].image.offset)
+        damages += damages_of_archive([settings for _, settings in metadata if settings.is_broker and settings != unknown], latest[0].image)
         damages[:0] = [*mixed_clusters(nodes), *quorum_damages(path, controllers)]
     except OSError as error:
         raise file_error(error.filename or path, error) from None
     facts.damages, facts.directories = damages, directories
-    add_metadata(facts, *max(metadata, key=lambda found: found[0].image.offset))
+    add_metadata(facts, *latest)
     return facts
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 from unittest import mock
 
@@ -16,6 +17,7 @@ from raftlog.client.brokers import Brokers
 from raftlog.client.session import Session
 from raftlog.core.tiering.segments import RemoteSegment, SegmentState
 from raftlog.datadir.dump import Choice, dump
+from raftlog.doctor.archive import damages_of_archive
 from raftlog.doctor.diagnosis import diagnose_directory
 from raftlog.errors import CorruptMessage
 from raftlog.ids import REMOTE_METADATA_TOPIC, TopicPartition
@@ -164,3 +166,12 @@ def test_the_doctor_names_a_segment_that_is_not_part_of_the_log(cluster: Cluster
     (remote,) = tiering.archive.topic.catalog.partitions.values()
     cluster.run(lambda: remote.add(RemoteSegment(bytes(16), 2, 5, 100, 0, 0, ((7, 2),)), SegmentState.COPY_FINISHED))
     findings_until(cluster, "1 remote segment of partition orders-0 is not part of the log")
+
+
+def test_the_doctor_finds_an_empty_mount_point_in_the_files(cluster: Cluster, tmp_path: Path) -> None:
+    def texts(url: Path) -> list[str]:
+        return [damage.text for damage in damages_of_archive([replace(node.settings, archive_url=str(url))], node.image)]
+
+    node = cluster.node(1)
+    (empty := tmp_path / "unmounted").mkdir()
+    assert (texts(tmp_path / "archive"), texts(empty)) == ([], [f"{empty} has no archive, although the cluster has claimed one there"])

@@ -21,6 +21,7 @@ from raftlog.local.archive_options import KEYS, NEW_CLUSTER, URL, settings_of_st
 from raftlog.local.first_start import FirstStart
 from raftlog.local.joining import _copied_settings, add_node
 from raftlog.local.node_files import config_of, edit_properties, prepared_nodes, read_properties
+from raftlog.local.running import RESTORE_FOLDER
 from raftlog.local.unit import unit_of
 from raftlog.local.up import OpenCluster, open_cluster
 from raftlog.local.up_options import UpOptions
@@ -96,6 +97,8 @@ def test_the_doctor_finds_a_missing_archive_and_a_broker_without_it(up: Up, tmp_
     shutil.rmtree(place := tmp_path / "backup")
     edit_properties(config_of(Path("shop"), 2), {URL: None})
     assert texts() == [f"archive.url is not set on broker 2; {place} on broker 1", f"the archive {place} is missing"]
+    Path("shop", RESTORE_FOLDER).mkdir()
+    assert texts() == ["the restore into shop has not finished"]
 
 
 def test_an_existing_cluster_gets_an_archive_but_no_tiering(up: Up, tmp_path: Path) -> None:
