@@ -63,7 +63,8 @@ def check_configs(image: MetadataImage, settings: Settings, name: TopicName, *, 
         raise InvalidConfig("Remote log storage is unsupported for internal topics")
     config = TopicConfig.resolve(settings, after)
     if "compact" in config.cleanup_policy:
-        raise InvalidConfig("Remote log storage is unsupported for the compacted topics")
+        how = f". To compact this one, also set {ENABLE}=false and remote.log.delete.on.disable=true. That deletes records that only the archive has."
+        raise InvalidConfig(f"Remote log storage is unsupported for the compacted topics{how if _is_on(before) else ''}")
     for unit, local, whole in (
         ("ms", config.local_retention_ms, config.retention_ms),
         ("bytes", config.local_retention_bytes, config.retention_bytes),

@@ -79,7 +79,8 @@ def test_tiering_waits_for_all_nodes() -> None:
 @pytest.mark.parametrize(
     ("changes", "problem"),
     [
-        ({"cleanup.policy": "compact,delete"}, "compacted"),
+        ({"cleanup.policy": "compact,delete"}, "compacted topics. To compact this one, also set remote.storage.enable=false"),
+        ({"cleanup.policy": "compact", "remote.storage.enable": "false", "remote.log.delete.on.disable": "true"}, None),
         ({"remote.storage.enable": "false"}, "remote.log.delete.on.disable=true"),
         ({"remote.storage.enable": None}, "remote.log.delete.on.disable=true"),
         ({"retention.ms": "10", "local.retention.ms": "11"}, "within retention.ms"),
