@@ -99,5 +99,11 @@ def why_silent(brokers: Brokers, topic: str) -> str | None:
     return None
 
 
+def why_unread(brokers: Brokers, topic: str) -> str | None:
+    """Return why a topic whose leaders answer may deliver no records, or None. Raises ClientError."""
+    is_tiered = _config(brokers, topic, "remote.storage.enable") == "true"
+    return f"{topic} is tiered, and the archive may not be answering (see `raftlog doctor`)" if is_tiered else None
+
+
 def _config(brokers: Brokers, topic: str, name: str) -> str:
     return next((str(config.value) for config in describe_configs(brokers, Resource(TOPIC, topic), [name]) if config.name == name), "")

@@ -26,6 +26,7 @@ from .links import Address, Links, Request
 from .unpacking import Batches, complete_batches, unreadable
 
 ANSWERS_BYTES_MAX: Final = 64 * 1024 * 1024  # The limit for the responses of all brokers together.
+UNREADABLE_S: Final = 3.0  # After a failed disk, another broker takes over within this time.
 SESSION_CODES: Final = frozenset({Code.FETCH_SESSION_ID_NOT_FOUND, Code.INVALID_FETCH_SESSION_EPOCH, Code.FETCH_SESSION_TOPIC_ID_ERROR})
 
 
@@ -65,7 +66,14 @@ class Doubted(NamedTuple):
     end: int
 
 
-Fetched: TypeAlias = Batches | Doubted | End | Lost | Recreated
+class Unreadable(NamedTuple):
+    """The leader has not been able to read the records at this offset for a while. They are still fetched."""
+
+    key: TopicPartition
+    offset: int
+
+
+Fetched: TypeAlias = Batches | Doubted | End | Lost | Recreated | Unreadable
 
 
 class Fetcher:
@@ -85,6 +93,7 @@ class Fetcher:
         self._sessions: dict[Address, FetchSession] = defaultdict(FetchSession)
         self._fetching: dict[Address, float] = {}  # When each open Fetch or ListOffsets was sent.
         self._ready: deque[Fetched] = deque()
+        self._failing_s: dict[TopicPartition, float] = {}  # Since when each position has had storage errors.
 
     def close(self) -> None:
         self._links.close()
@@ -98,6 +107,7 @@ class Fetcher:
         self._positions = {key: Position(*start, topic_id, is_committed=True) for key, start in wanted.items()}
         self._ends, self._assigned_s, self._plan = ends, time.monotonic(), None
         self._ready.clear()
+        self._failing_s.clear()
         for session in self._sessions.values():
             session.restart()
 
@@ -126,6 +136,7 @@ class Fetcher:
 
     def _move(self, key: TopicPartition, position: Position | None) -> None:
         self._positions.pop(key, None)
+        self._failing_s.pop(key, None)
         if position is not None:
             self._positions[key] = position
         self._plan = None
@@ -212,6 +223,8 @@ class Fetcher:
     def _refused(self, key: TopicPartition, leader: Leader, position: Position, code: int) -> None:
         if code not in PASSING_CODES and code != Code.OFFSET_OUT_OF_RANGE:
             raise Refused(code, f"{key.topic}: {error_of(code)}")
+        if code == Code.KAFKA_STORAGE_ERROR and time.monotonic() - self._failing_s.setdefault(key, time.monotonic()) >= UNREADABLE_S:
+            self._ready.append(Unreadable(key, position.offset))
         # A group has read from a later leader than this one. If no broker knows a later one, its offsets are from another cluster.
         seems_deposed = NO_LEADER_EPOCH < leader.epoch < position.epoch and time.monotonic() - self._assigned_s < DOUBT_S
         if code in PASSING_CODES or seems_deposed:
@@ -254,4 +267,5 @@ class Fetcher:
         elif position.is_new:
             self._move(key, position._replace(is_new=False))
         if position.offset >= (item.last_stable_offset if self._is_committed else item.high_watermark):
+            self._failing_s.pop(key, None)
             self._ready.append(End(key, position.offset))

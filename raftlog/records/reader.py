@@ -12,13 +12,13 @@ from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from raftlog.client.brokers import Brokers
-from raftlog.client.errors import ClientError, NotFound, Unreachable
+from raftlog.client.errors import ClientError, NotFound, Refused, Unreachable
 from raftlog.client.lookups import EARLIEST, LATEST
 from raftlog.client.session import Session
 from raftlog.codes import Code
 from raftlog.ids import NO_LEADER_EPOCH, NO_UUID, TopicId, TopicPartition
 
-from .delivery_problems import why_silent
+from .delivery_problems import why_silent, why_unread
 from .membership import Membership
 from .ranges import Bounds, Range
 from .text import Consumed
@@ -79,7 +79,7 @@ class Events:
         raise ClientError(problem)
 
     def warn(self, problem: str) -> None:
-        """A group continues at another offset, records may have been replaced, or a share group may deliver records again. The reader continues."""
+        """A group's offset is moved, records may have been replaced or can't be read yet, or a share group may repeat some. The reader continues."""
         warnings.warn(problem, RuntimeWarning, stacklevel=2)
 
 
@@ -109,6 +109,7 @@ class Reader:
         self._current: tuple[Batches, Iterator[Consumed]] | None = None  # What is being read, and the rest of its records.
         self._assigned: set[Place] | None = None
         self._ended: set[Place] = set()  # Partitions that have been read to their end.
+        self._unreadable: dict[Place, str] = {}  # The problem of each partition whose leader can't read the next records.
         self._recreated: set[str] = set()  # Topics that were created again meanwhile. All their records are new.
         self._ends: Mapping[TopicPartition, int] = {}  # The offset at which to stop in each partition.
 
@@ -153,6 +154,7 @@ class Reader:
     def _fetch(self, starts: Mapping[TopicPartition, tuple[int, int]], topic_id: TopicId = NO_UUID) -> None:
         self._fetcher.assign(starts, self._ends, topic_id)
         self._assigned, self._ended, self._current = set(starts), set(), None
+        self._unreadable.clear()
 
     def _starts_of_newest(self, bounds: Bounds, count: int) -> dict[TopicPartition, int]:
         """Return the offset in each partition from which it has `count` records, or its start."""
@@ -237,22 +239,31 @@ class Reader:
             self._check_silence(time.monotonic() - answered_s, SILENCE_S_MAX)
 
     def _check_silence(self, silence_s: float, silence_s_max: float) -> None:
-        """Raise NotFound or Unreachable if the reader has waited too long."""
+        """Raise ClientError or Unreachable if the reader has waited too long."""
         if silence_s > MISSING_S_MAX and (missing := self._fetcher.missing_topics):
             raise NotFound(Code.UNKNOWN_TOPIC_OR_PARTITION, f"{min(missing)}: the topic was deleted before it was read to its end")
         if silence_s > silence_s_max:
             with Brokers(self._session) as brokers:
-                reasons = (why_silent(brokers, topic) for topic in self._topics)
-                reason = next(filter(None, reasons), f"no answer from the cluster at {self._session.bootstrap_servers}")
+                reason = next(filter(None, (why_silent(brokers, topic) for topic in self._topics)), None)
+                if reason is None and self._unreadable:
+                    raise Refused(Code.KAFKA_STORAGE_ERROR, min(self._unreadable.values()))
+                reasons = (why_unread(brokers, topic) for topic in self._topics)
+                reason = reason or next(filter(None, reasons), f"no answer from the cluster at {self._session.bootstrap_servers}")
             raise Unreachable(f"{reason}; no record arrived for {silence_s_max:.0f} s")
 
     def _note(self, fetched: Fetched | None) -> bool:
         """Return True if what was fetched has brought the reader forward."""
-        from .fetcher import Doubted, End, Lost, Recreated
+        from .fetcher import Doubted, End, Lost, Recreated, Unreadable
 
         if fetched is None:
             return False
         key = fetched.key
+        if isinstance(fetched, Unreadable):
+            if key not in self._unreadable:
+                self._unreadable[key] = f"{key}: the leader can't read offset {fetched.offset} from its disk or the archive (see `raftlog doctor`)"
+                self._events.warn(f"{self._unreadable[key]}; still trying")
+            return False
+        self._unreadable.pop(key, None)
         if isinstance(fetched, End):
             if key in self._ended or fetched.offset < self._ends.get(key, 0):  # A new leader may report an earlier end for a moment.
                 return False

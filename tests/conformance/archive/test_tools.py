@@ -22,10 +22,13 @@ from raftlog.doctor.diagnosis import diagnose_directory
 from raftlog.errors import CorruptMessage
 from raftlog.ids import REMOTE_METADATA_TOPIC, TopicPartition
 from raftlog.protocol.batches import Compression, Record
+from raftlog.records import fetcher
+from raftlog.records.reader import Reader
 from raftlog.server.metrics.families import families
 from raftlog.slices import at_once
 from raftlog.testing import Cluster
 from tests.conformance.archive.test_keeper import files
+from tests.in_process import run_here
 from tests.waiting import eventually
 
 COUNT = 12
@@ -175,3 +178,12 @@ def test_the_doctor_finds_an_empty_mount_point_in_the_files(cluster: Cluster, tm
     node = cluster.node(1)
     (empty := tmp_path / "unmounted").mkdir()
     assert (texts(tmp_path / "archive"), texts(empty)) == ([], [f"{empty} has no archive, although the cluster has claimed one there"])
+
+
+def test_consume_names_the_records_that_the_archive_has_lost(cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    min(tmp_path.glob("archive/orders-*/0/*.log")).unlink()
+    monkeypatch.setattr(fetcher, "UNREADABLE_S", 0)
+    check = Reader._check_silence
+    monkeypatch.setattr(Reader, "_check_silence", lambda self, time_s, time_s_max: check(self, time_s, 0 if self._unreadable else time_s_max))
+    warning, error = run_here("consume", "orders", "-b", cluster.bootstrap_servers, status=1)[1].splitlines()
+    assert warning == f"{error}; still trying" and "orders-0: the leader can't read offset 0 from its disk or the archive" in error
