@@ -120,7 +120,12 @@ def parse_workload(pairs: Sequence[str]) -> Workload:
             raise ClientError(f"{name} must be {'0 or more' if may_be_zero else 'above 0'}, and at most {VALUE_MAX:,}")
     if not {"records_per_s", "record_bytes"} <= values.keys():
         raise ClientError("a workload needs records_per_s and record_bytes")
-    return Workload(**values)
+    load = Workload(**values)
+    if load.compressed_to > 1:
+        raise ClientError("compressed_to is a share, and at most 1: 30 % is 0.3")
+    if load.spread > load.partitions:
+        raise ClientError(f"spread is a number of partitions, and at most {load.partitions:,}")
+    return load
 
 
 def main() -> int:

@@ -13,7 +13,7 @@ from typing import Final
 
 from manual.markdown import between, code, joined, table
 
-from benchmarks.sizing_formula import BUSY_MAX, Costs, Measured, Workload, counts, errors, needs, with_enough_brokers
+from benchmarks.sizing_formula import BROKERS_MAX, BUSY_MAX, Costs, Measured, Workload, counts, errors, needs, with_enough_brokers
 from raftlog.text.display import counted
 
 PAGE: Final = Path(__file__).resolve().parents[2] / "raftlog" / "docs" / "sizing.md"
@@ -109,7 +109,9 @@ def example(wanted: Workload, costs: Costs) -> dict[str, str]:
     """Return one column of the examples."""
     load = with_enough_brokers(wanted, costs)
     if load is None:
-        return {"brokers": "more than partitions"}
+        most = replace(wanted, brokers=max(wanted.brokers, wanted.replicas, min(wanted.partitions, BROKERS_MAX)))
+        advice = "Use more partitions, or larger batches"
+        return {"cores": figure(needs(most, costs).cores), "brokers": f"{most.brokers:,} are too few, and more would lead no partition. {advice}"}
     units, used = counts(load, costs.turn_s), needs(load, costs)
     sent_gbit = (used.network_bytes - 1000 * units["produced kB"]) * 8 / 1e9
     stored_tb = used.disk_bytes / PEAK * DAY_S * RETENTION_DAYS / 1e12

@@ -89,7 +89,15 @@ def test_a_workload_from_the_command_line_gets_the_figures_of_the_page() -> None
     assert "brokers: 3" in sizing_page.answer(Workload(100, 100, partitions=1, replicas=3)).splitlines()
 
 
-@pytest.mark.parametrize("pair", ["rate=5", "tls=yes", "partitions=0", "groups=-1", "linger_ms=nan", "replicas=2.5", "producers"])
+def test_a_partition_that_is_too_busy_gets_its_cores_and_advice() -> None:
+    load = Workload(50_000, 500, partitions=1, replicas=3, brokers=3)
+    cores, brokers = sizing_page.answer(load).splitlines()
+    assert cores == f"cores: {sizing_page.figure(needs(load, sizing_page.costs_of(PAGE)).cores)}" and "Use more partitions" in brokers
+
+
+@pytest.mark.parametrize(
+    "pair", ["rate=5", "tls=yes", "partitions=0", "groups=-1", "linger_ms=nan", "replicas=2.5", "producers", "compressed_to=30", "spread=7"]
+)
 def test_a_wrong_value_of_a_workload_is_named(pair: str) -> None:
     with pytest.raises(ClientError, match=pair.partition("=")[0]):
         parse_workload(["records_per_s=100", "record_bytes=100", pair])
