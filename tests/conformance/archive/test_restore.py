@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import dataclasses
 import functools
 import json
 import shutil
@@ -34,10 +35,15 @@ from raftlog.local.processes import raftlog_command, start_process, stop_process
 from raftlog.local.restore import RestoreOptions, restore_cluster
 from raftlog.protocol.batches import iterate_headers
 from raftlog.quorum.disk.snapshots import read_bootstrap_checkpoint
+from raftlog.restore.expiry import ExpiredTopic
+from raftlog.restore.groups import MovedGroup
+from raftlog.restore.report import RestorableTopic
+from raftlog.restore.transactions import TornTransactions
 from raftlog.slices import at_once
 from raftlog.storage.files import OsFiles
 from raftlog.testing import Cluster
 from tests.in_process import run_here
+from tests.json_fields import check_fields
 from tests.restored import in_kit
 from tests.waiting import PATIENT, WAIT_S, catch_up, eventually
 
@@ -202,6 +208,15 @@ def test_a_rehearsal_writes_nothing_and_a_client_beyond_its_end_notices(archive:
             consumer.assign([TopicPartition("orders", 0, COUNT + 50, leader_epoch=0)])
             assert "truncation" in consumer.poll(WAIT_S).error().str()
     assert content_of(archive) == before
+
+
+def test_the_report_has_the_fields_that_were_released(archive: Path) -> None:
+    result = restore_cluster(RestoreOptions(archive=str(archive), directory=archive.with_name("new"), dry_run=True))
+    kinds = {"deleted_topics": RestorableTopic, "expired_topics": ExpiredTopic, "moved_groups": MovedGroup, "torn_transactions": TornTransactions}
+    rows = {name: [kind(**{field.name: () for field in dataclasses.fields(kind)})] for name, kind in kinds.items()}
+    with mock.patch("raftlog.local.restore.restore_cluster") as restoring:
+        restoring.return_value = dataclasses.replace(result, findings=dataclasses.replace(result.findings, **rows))
+        check_fields("restore", restore(archive, "--dry-run"))
 
 
 def test_a_gap_is_refused_before_the_takeover(archive: Path, tmp_path: Path) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -12,6 +11,8 @@ import pytest
 import typer
 from command_line import CommandLine, produce, unique
 from raftlog_cli.main import make_app
+
+from tests.json_fields import FIELDS, compare, fields
 
 # The arguments of each command, and the keys of its JSON. {t} is a topic, {g} a group, {f} a new file.
 CONTRACT: dict[str, tuple[str, set[str]]] = {
@@ -122,24 +123,6 @@ def commands(command: Any, path: tuple[str, ...] = ()) -> Iterator[tuple[str, An
         yield from commands(part, (*path, name))
 
 
-FIELDS = (
-    Path(__file__).parents[2] / "released" / "json_fields.txt"
-)  # What was released. Add what is new: RECORD=1 pytest tests/conformance/cli/test_cli_json.py
-FREE = {"configs", "where"}  # Their keys are names that users choose.
-
-
-def fields(value: Any, path: str) -> Iterator[str]:
-    """Each field of a document with its path, such as `topics describe partitions[].leader`."""
-    if isinstance(value, list):
-        for item in value:
-            yield from fields(item, f"{path}[]")
-    elif isinstance(value, dict):
-        for name, inner in value.items():
-            yield f"{path}.{name}"
-            if name not in FREE:
-                yield from fields(inner, f"{path}.{name}")
-
-
 ALL = dict(commands(typer.main.get_command(make_app())))
 
 
@@ -171,10 +154,8 @@ def test_the_keys_of_json_output(cli: CommandLine, tmp_path: Path) -> None:
             items = document if isinstance(document, list) else [document]
             assert {frozenset(item) for item in items} <= {frozenset(keys)}, name
             found |= {field for item in items for field in fields(item, name)}
-    released = set(FIELDS.read_text(encoding="utf-8").splitlines())
-    if "RECORD" in os.environ:
-        FIELDS.write_text("".join(f"{field}\n" for field in sorted(released | found)), encoding="utf-8")
-    assert released - found == set()
+    assert compare(CONTRACT, found)[0] == set()
+    assert {field.partition(".")[0] for field in FIELDS.read_text(encoding="utf-8").splitlines()} <= CONTRACT.keys() | {"doctor", "down", "restore"}
 
 
 def test_failures_print_only_json_on_standard_output(cli: CommandLine) -> None:

@@ -11,6 +11,7 @@ import pytest
 from raftlog.local.node_files import LOG_FILE, config_of
 from raftlog.protocol.archive_report import LEFT_NOTHING, LEFT_SOMETHING
 from tests.in_process import run_here
+from tests.json_fields import check_fields
 
 ARCHIVE = "archive.url=/a\n"
 
@@ -39,4 +40,5 @@ def test_down_warns_of_what_the_archive_may_lack(tmp_path: Path, settings: str, 
 
     assert ("warning: the archive may lack" in down()[1]) == warns
     found = json.loads(down("--json")[0])
+    check_fields("down", found if warns else found | {"warning": ""})
     assert ("warning" in found) == warns
