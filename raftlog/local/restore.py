@@ -100,7 +100,8 @@ class _Restorer:
         options, store = self._options, self._store
         owner = self._run(read_owner(store))
         if owner is None:
-            raise ClientError(f"{of_store[URL]} is no archive of raftlog. Check the address, and that its drive is mounted")
+            advice = "the bucket and the prefix" if of_store[URL].lower().startswith("s3:") else "the address, and that its drive is mounted"
+            raise ClientError(f"{of_store[URL]} is no archive of raftlog. Check {advice}")
         state = self._run(read_state(store, notice=lambda _: None))
         access = self._access(state)
         pairs = _former_settings(state) | ({} if access is None else access.settings(state)) | dict(options.settings) | dict(of_store)

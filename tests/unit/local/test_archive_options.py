@@ -196,3 +196,9 @@ def test_a_node_that_joins_inherits_the_archive(tmp_path: Path, monkeypatch: pyt
 def test_a_tilde_in_the_path_of_the_authorities_is_the_home() -> None:
     given = {"archive.s3.credentials": "anonymous", "archive.s3.endpoint": "https://127.0.0.1:1", "archive.s3.ca.location": "~/ca.pem"}
     assert Path(store_settings("s3://bucket/shop", given, tell=print)["archive.s3.ca.location"]) == Path.home() / "ca.pem"
+
+
+def test_a_wrong_prefix_of_a_bucket_gets_no_advice_about_drives(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("raftlog.local.restore.open_store", lambda _: DirectoryStore(str(tmp_path)))
+    options = ("--set=archive.s3.endpoint=http://127.0.0.1:1", f"--set={KEYS[0]}=id", f"--set={KEYS[1]}=secret")
+    assert "Check the bucket and the prefix" in run_here("restore", "s3://bucket/typo", "--dry-run", *options, status=1)[1]
