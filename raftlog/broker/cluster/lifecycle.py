@@ -22,6 +22,8 @@ from raftlog.broker.cluster.controller_channel import ControllerChannel
 from raftlog.broker.cluster.metadata import MetadataFollower
 from raftlog.config.node import Endpoint, Settings
 from raftlog.core.controller.sessions import HEARTBEAT_FEATURE, HEARTBEAT_INTERVAL_MS_MAX
+from raftlog.core.controller.tiering import tiered_topic
+from raftlog.core.metadata.features import ARCHIVE_FEATURE
 from raftlog.core.metadata.image import Broker, MetadataImage
 from raftlog.environment import Environment
 from raftlog.errors import ApiError, ErrorCode, RaftlogError, RequestTimedOut, error_for
@@ -286,6 +288,9 @@ class BrokerLifecycle:
                 f"the controller refused to register broker {self._settings.node_id} of cluster {self._cluster_id}: {code.name}"
                 + self._unsupported_levels()
             )
+        if code is ErrorCode.invalid_registration and ARCHIVE_FEATURE not in features and (name := tiered_topic(self._metadata.image)):
+            problem = f"the topic {name} is tiered, but broker {self._settings.node_id} has no archive.url"
+            raise RegistrationRefused(f"{problem}. Set it; `raftlog docs archive` says how to stop using an archive")
         if code is ErrorCode.duplicate_broker_registration and not self._is_duplicate:
             logger.warning("%s: this one waits until it has stopped", self._duplicate)
         self._is_duplicate = code is ErrorCode.duplicate_broker_registration

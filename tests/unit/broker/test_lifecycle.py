@@ -18,6 +18,7 @@ from raftlog.broker.cluster.metadata import MetadataFollower
 from raftlog.config.loading import load
 from raftlog.config.node import Endpoint
 from raftlog.core.metadata.image import Broker, BrokerEndpoint, MetadataDelta, MetadataImage
+from raftlog.core.metadata.records import RESOURCE_TOPIC
 from raftlog.environment import Environment
 from raftlog.errors import ErrorCode, RequestTimedOut
 from raftlog.protocol.apis import ApiKey
@@ -72,13 +73,13 @@ class Controller:
         return [key for _, key, _ in self.requests]
 
 
-def lifecycle(controller: Controller, *, features: Mapping[str, int] = EMPTY) -> BrokerLifecycle:
+def lifecycle(controller: Controller, **image: Any) -> BrokerLifecycle:
     clock = VirtualClock(asyncio.get_running_loop())
     return BrokerLifecycle(
         SETTINGS,
         Environment(clock=clock, random=random.Random(7), files=None, network=None),  # type: ignore[arg-type]
         channel=controller,  # type: ignore[arg-type]
-        metadata=MetadataFollower(msgspec.structs.replace(MetadataImage(), offset=21, features=features)),
+        metadata=MetadataFollower(msgspec.structs.replace(MetadataImage(), offset=21, **image)),
         cluster_id="abc",
         directories=[SimpleNamespace(id=uuid.UUID(int=777), failure=None, is_cordoned=False)],
         incarnation_id=uuid.UUID(int=555),
@@ -206,6 +207,19 @@ def test_a_controller_of_another_cluster_stops_the_broker() -> None:
         broker = lifecycle(controller)
         broker.start()
         with pytest.raises(RegistrationRefused, match="broker 4 of cluster abc: inconsistent_cluster_id"):
+            await broker.wait_until_registered()
+        await broker.close()
+
+    run(main())
+
+
+def test_a_broker_without_an_archive_is_told_which_topic_needs_it() -> None:
+    async def main() -> None:
+        controller = Controller()
+        controller.codes = [ErrorCode.invalid_registration]
+        broker = lifecycle(controller, configs={(RESOURCE_TOPIC, "orders"): {"remote.storage.enable": "true"}})
+        broker.start()
+        with pytest.raises(RegistrationRefused, match=r"the topic orders is tiered, but broker 4 has no archive.url"):
             await broker.wait_until_registered()
         await broker.close()
 
