@@ -26,7 +26,7 @@ class ArchiveSettings(StreamsSettings):
     archive_read_only: bool = setting(False, "Read the archive, but never write to it or delete from it.")
     archive_claim: str = setting(
         "",
-        "A request that counts once, and only if set for all brokers at run time. new: begin an empty archive. take: take it from a copy.",
+        "A request that counts at once or never, and only if set for all brokers. new: begin an empty archive. take: take the one that is there.",
         _CLUSTER_WIDE,
         one_of=("", "new", "take"),
     )

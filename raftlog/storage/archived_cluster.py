@@ -71,6 +71,7 @@ async def take_over(store: ObjectStore, *, cluster_id: str, now_ms: int, random:
             cluster_id=cluster_id,
             former_ids=(*owner.former_ids, owner.cluster_id)[-FORMER_IDS_MAX:],
             takes=owner.takes,
+            returns_to=owner.returns_to or owner.token,
             written_ms=now_ms,
         )
         await add_link(store, made)

@@ -283,6 +283,7 @@ async def test_a_new_archive_gets_all_copies_again(scene: Scene) -> None:
     await scene.write(4)
     await until_copied(scene)
     scene.store.objects.clear()
+    await scene.until(lambda: "claiming the archive" in scene.tiering().archive.problems)
     await scene.configure(BROKER_CONFIGS, "", archive_claim="new")
     await until_copied(scene)
     assert await restored(scene) == scene.written

@@ -6,6 +6,7 @@ claim.py            which cluster may write to the archive
 keeper.py           one broker writes the cluster's metadata to the archive, and runs the next two
 renewals.py         claims the archive, and renews the claim
 deleted_topics.py   keeps deleted topics for a time, and then deletes their objects
+requests.py         decides whether the operator's request in `archive.claim` counts
 metadata_topic.py   writes `__remote_log_metadata`, and reads it into the catalog
 snapshots.py        the catalog's snapshots, on the disk and in the archive
 tier.py             how far one replica is in the archive; its local retention

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Collection
+from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from typing import Final
 
@@ -17,16 +17,16 @@ from raftlog.broker.cluster.metadata import MetadataFollower
 from raftlog.broker.tiering.archive import Archive
 from raftlog.broker.tiering.claim import WAIT_PERIODS, Refused
 from raftlog.broker.tiering.removals import SEGMENTS_PER_STEP, Removals, some_segments
+from raftlog.broker.tiering.requests import Requests, request_of
 from raftlog.config.archive import CLAIM_SETTING
 from raftlog.config.node import Settings
 from raftlog.core.controller.config_changes import Operation
-from raftlog.core.metadata.entities import EMPTY
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.core.metadata.records import RESOURCE_BROKER
 from raftlog.core.tiering import takes
 from raftlog.core.tiering.envelope import pack
 from raftlog.core.tiering.objects import INDEXES, LOG, MANIFEST, key_of, topic_of
-from raftlog.core.tiering.owners import ALL_BROKERS, MISSING, NEW, NOT_FOUND, TAKE, Link, Token, generation_of, has_claimed, link_key, tokens_of
+from raftlog.core.tiering.owners import MISSING, NEW, NOT_FOUND, TAKE, Link, Token, generation_of, has_claimed, link_key, refusal, tokens_of
 from raftlog.core.tiering.takes import Take, take_key
 from raftlog.errors import ApiError, RequestTimedOut, StoreError, error_for
 from raftlog.ids import BrokerEpoch, TopicId
@@ -49,12 +49,6 @@ def period_ms(settings: Settings) -> int:
     return max(PERIOD_MS_MIN, min(PERIOD_MS_MAX, settings.archive_interval_ms // 5))
 
 
-def _request_of(image: MetadataImage) -> str:
-    """Return the operator's request. One in a broker's file does not count, because it would stay."""
-    request: str = image.configs.get(ALL_BROKERS, EMPTY).get(CLAIM_SETTING, "")
-    return request.strip()
-
-
 def _newest_epoch(image: MetadataImage) -> BrokerEpoch:
     return max((broker.epoch for broker in image.brokers.values()), default=0)
 
@@ -65,6 +59,7 @@ class Renewals:
         self._removals = removals
         self._metadata = metadata
         self._controller = controller
+        self._requests = Requests(metadata, archive.claim.cluster_id)
         self._pending: Token | None = None  # It is used again after a failure, so that an outage adds nothing to the metadata log.
         self._awaited: tuple[Token, int] | None = None  # A link from before this broker's start, and when it was first seen.
 
@@ -76,11 +71,16 @@ class Renewals:
                 if archive.claim.is_keeper:
                     due_ms += await self._step()
                 else:
+                    self._requests.forget()
                     due_ms += min(RETRY_MS_MAX, period_ms(archive.settings) // 5)
                 archive.succeeded(CLAIMING)
                 failure_count = 0
             except StoreError as error:
                 failure_count += 1
+                if not isinstance(error, Refused):
+                    self._requests.forget()
+                elif self._requests.ignored:
+                    error = Refused(f"{error}. {self._requests.ignored}")
                 if isinstance(error, Refused) and archive.problems.get(CLAIMING) != str(error):
                     archive.problems.pop(CLAIMING, None)  # A new reason is logged, too.
                 if isinstance(error, Refused) or failure_count > QUIET_FAILURES:
@@ -93,35 +93,61 @@ class Renewals:
     def _occasion(self) -> tuple[object, ...]:
         """Return what makes the next step due at once if it changes. A broker that has registered waits for a renewal."""
         image = self._metadata.image
-        return self._archive.claim.is_keeper, _newest_epoch(image), _request_of(image), period_ms(self._archive.settings)
+        return self._archive.claim.is_keeper, _newest_epoch(image), request_of(image), period_ms(self._archive.settings)
 
     async def _step(self) -> int:
         """Add a link if the cluster may. Return the time from the start of this step to the next. Raises StoreError."""
         archive, claim = self._archive, self._archive.claim
-        request, tokens = _request_of(self._metadata.image), tokens_of(self._metadata.image)
-        if request or not has_claimed(tokens):
-            found = await read_owner(archive.store)
-            if found is None and (request == NEW or not has_claimed(tokens)):
-                await self._begin(tokens, is_asked=request == NEW)
-                return 0
-            if found is not None and request == TAKE and found.cluster_id == claim.cluster_id and found.token not in tokens:
-                logger.warning("taking the archive from a copy of this cluster, as %s=%s asks", CLAIM_SETTING, TAKE)
-                await self._take(found, generation=max(found.generation, generation_of(tokens.keys() - {self._pending})) + 1)
-                return 0
-        owner = await claim.own_link(must_be_witnessed=False)
+        if request := request_of(self._metadata.image):
+            await self._configure({CLAIM_SETTING: None}, until=lambda image: not request_of(image))
+            try:
+                await self._obey(request)
+            except StoreError as error:
+                logger.warning("%s=%s has failed, and is not tried again: %s", CLAIM_SETTING, request, error)
+                raise
+        found = await read_owner(archive.store)
+        self._requests.note(found)
+        tokens = tokens_of(self._metadata.image)
+        if found is None and not has_claimed(tokens):
+            await self._begin(tokens, is_asked=False)
+            return 0
+        is_own = refusal(found, tokens, claim.cluster_id) is None
+        owner = found if found is not None and is_own else await claim.own_link(must_be_witnessed=False)
+        self._requests.note(owner)
         if not claim.is_witnessed(owner) and (left_ms := self._wait_left_ms(owner)) > 0:
             return left_ms
-        if request == TAKE and owner.period_ms:
-            await self._forget_missing()
-        elif request and owner.period_ms:
-            logger.warning("%s=%s is removed without an effect: this cluster has its archive", CLAIM_SETTING, request)
-        obsolete = [token.config_name for token in tokens if token[:2] < (owner.generation, owner.number - 1)]
+        obsolete = [token.config_name for token in tokens_of(self._metadata.image) if token[:2] < (owner.generation, owner.number - 1)]
         period = period_ms(archive.settings)
-        token = await self._commit(owner.generation, owner.number + 1, [*obsolete, CLAIM_SETTING] if request else obsolete)
+        token = await self._commit(owner.generation, owner.number + 1, obsolete)
         await self._add(token, former_ids=owner.former_ids, taken=owner.takes, period_ms=period)
         if (owner.number + 1) % LINKS_KEPT == 0:
             await archive.store.delete([link_key(number) for number in await link_numbers(archive.store) if 0 < number <= owner.number - LINKS_KEPT])
         return period
+
+    async def _obey(self, request: str) -> None:
+        """Carry out a request that was just removed, if it counts. Raises StoreError."""
+        found, cluster_id = await read_owner(self._archive.store), self._archive.claim.cluster_id
+        tokens = tokens_of(self._metadata.image)
+        if not self._requests.note(found):
+            self._requests.ignore(request, "the keeper had not yet seen the present state of the archive. Give it again if it still applies")
+        elif request == NEW and found is None:
+            await self._begin(tokens, is_asked=True)
+        elif request == NEW:
+            self._requests.ignore(request, "the place is not empty")
+        elif found is not None and found.returns_to in tokens:  # All objects are still this cluster's.
+            logger.warning("taking the archive back from the restored cluster %s, as %s=%s asks", found.cluster_id, CLAIM_SETTING, TAKE)
+            token = await self._commit(self._generation_after(found), found.number + 1, ())
+            await self._add(token, former_ids=found.former_ids, taken=found.takes, period_ms=0)
+        elif found is None or found.cluster_id != cluster_id:
+            self._requests.ignore(request, "the place has no archive that this cluster may take")
+        elif found.token in tokens:
+            await self._forget_missing()
+        else:
+            logger.warning("taking the archive from a copy of this cluster, as %s=%s asks", CLAIM_SETTING, TAKE)
+            await self._take(found, generation=self._generation_after(found))
+
+    def _generation_after(self, owner: Link) -> int:
+        return max(owner.generation, generation_of(tokens_of(self._metadata.image).keys() - {self._pending})) + 1
 
     def _wait_left_ms(self, owner: Link) -> int:
         now_ms = self._archive.clock.monotonic_ms()
@@ -194,17 +220,24 @@ class Renewals:
         if self._pending is None or self._pending[:2] != (generation, number):
             self._pending = Token(generation, number, self._archive.random.randbytes(16).hex())
         token = self._pending
-        changes = [{"name": token.config_name, "config_operation": Operation.SET, "value": str(_newest_epoch(self._metadata.image))}]
-        removals = [{"name": name, "config_operation": Operation.DELETE, "value": None} for name in obsolete]
-        fields = {"resources": [{"resource_type": RESOURCE_BROKER, "resource_name": "", "configs": [*changes, *removals]}], "validate_only": False}
+        changes = {token.config_name: str(_newest_epoch(self._metadata.image)), **dict.fromkeys(obsolete)}
+        await self._configure(changes, until=lambda image: token in tokens_of(image))
+        return token
+
+    async def _configure(self, changes: Mapping[str, str | None], *, until: Callable[[MetadataImage], bool]) -> None:
+        """Change configs of all brokers, and wait for an image that shows it. Raises StoreError."""
+        configs = [
+            {"name": name, "config_operation": Operation.DELETE if value is None else Operation.SET, "value": value}
+            for name, value in changes.items()
+        ]
+        fields = {"resources": [{"resource_type": RESOURCE_BROKER, "resource_name": "", "configs": configs}], "validate_only": False}
         try:
             (result,) = (await self._controller.request(ApiKey.INCREMENTAL_ALTER_CONFIGS, fields, timeout_ms=COMMIT_TIMEOUT_MS)).responses
             if result.error_code:
                 raise error_for(result.error_code)
-            await self._metadata.wait_for(lambda image: token in tokens_of(image), timeout_ms=COMMIT_TIMEOUT_MS)
+            await self._metadata.wait_for(until, timeout_ms=COMMIT_TIMEOUT_MS)
         except ApiError as error:
             raise StoreError(f"the controller has not stored the claim: {error}") from None
-        return token
 
     # --- The first link ---
 

@@ -26,8 +26,9 @@ NEW: Final = "new"  # The values of `archive.claim`.
 TAKE: Final = "take"
 
 RUN_TAKE: Final = "run `raftlog configs set broker default archive.claim=take`"
+RUN_NEW: Final = "run `raftlog configs set broker default archive.claim=new`, which gives up the records that are on no broker's disk"
 NOT_FOUND: Final = "is missing or empty. Mount its drive, or check archive.url"
-MISSING: Final = NOT_FOUND + ". If it is lost for good, run `raftlog configs set broker default archive.claim=new`"
+MISSING: Final = f"{NOT_FOUND}. If it is lost for good, {RUN_NEW}"
 UNCLAIMED: Final = f"is not claimed yet. If this lasts, see the log of the broker that leads {REMOTE_METADATA_TOPIC}-0"
 
 _KEY: Final = re.compile(re.escape(OWNERS) + "([0-9]{20})")
@@ -56,6 +57,7 @@ class Link(Struct, frozen=True, kw_only=True):
     cluster_id: str
     former_ids: tuple[str, ...] = ()  # The clusters from which restores have taken the archive. The last one comes last.
     takes: tuple[Token, ...] = ()  # The links that `archive.claim=take` has made, in order. See `takes.py`.
+    returns_to: Token | None = None  # In the link of a restore: the last link that a cluster has made. That cluster may take the archive back.
     written_ms: int
     period_ms: int = 0  # A running owner makes the next link within this time. 0: nobody needs to wait for it.
 
@@ -103,12 +105,20 @@ def refusal(owner: Link | None, tokens: Collection[Token], cluster_id: str) -> s
     """Return why the archive is not this cluster's, as the end of a sentence about it. Return None if it is."""
     if owner is None:
         return MISSING if has_claimed(tokens) else UNCLAIMED
-    if cluster_id in owner.former_ids and owner.cluster_id != cluster_id:
-        return f"was taken over by a restore, as cluster {owner.cluster_id}. Move the clients there, and stop this cluster"
     if owner.cluster_id != cluster_id:
-        return f"belongs to cluster {owner.cluster_id}. Give this cluster an empty place in archive.url"
+        taken = f"was taken over by a restore, as cluster {owner.cluster_id}"
+        if owner.returns_to in tokens:
+            return f"{taken}, which has not used it yet. Move the clients there, and stop this cluster. If the restore was a mistake, {RUN_TAKE}"
+        if cluster_id in owner.former_ids:
+            return f"{taken}, and can't be taken back any more. Move the clients there, and stop this cluster"
+        return (
+            f"belongs to cluster {owner.cluster_id}. If this cluster was restored from it, set archive.read.only=true, or restore again "
+            "without --read-only. Otherwise correct archive.url: each cluster needs a place of its own"
+        )
     if owner.token in tokens:
         return None
+    if tokens and owner.generation < min(tokens).generation:
+        return "is from before this cluster's last archive.claim. Connect the later one, or see `raftlog docs archive` to keep the records of both"
     if tokens and owner.token[:2] < min(tokens)[:2]:
         return f"is older than the one that this cluster has used. Connect the right one, or if that is lost, {RUN_TAKE}"
     return f"is used by a copy of this cluster's directories. Stop one of the two clusters. If the other one is gone for good, {RUN_TAKE}"

@@ -163,6 +163,12 @@ def test_an_empty_mount_point_is_an_outage_until_the_operator_begins_a_new_archi
         cluster.restart(1)
         refusal(cluster, "is missing or empty")
 
+    def begins_anew() -> set[Path]:
+        """A keeper that has lost its controller for a moment ignores the request."""
+        set_for_all(cluster, "archive.claim", "new")
+        time.sleep(0.5)
+        return files(place, "raftlog/owners/*")
+
     drive, earlier = place.with_name("drive"), set(threading.enumerate())
     with cluster_for(place) as cluster:
         cluster.create_topic("orders", config={**TIERED, "local.retention.bytes": 30_000})
@@ -181,7 +187,7 @@ def test_an_empty_mount_point_is_an_outage_until_the_operator_begins_a_new_archi
         unmount()
         log = cluster.node(1).logs.get(("orders", 0))
         local_start = log.log_start_offset
-        set_for_all(cluster, "archive.claim", "new")
+        eventually(begins_anew)
         eventually(lambda: log.earliest_offset == local_start and files(place, "orders-*/0/*.rsm-manifest"))
         produce(cluster)
         archived(cluster, 180)
