@@ -26,7 +26,7 @@ from raftlog.core.metadata import records as r
 from raftlog.core.metadata.entities import EMPTY
 from raftlog.core.metadata.features import check_level
 from raftlog.core.metadata.image import MetadataImage
-from raftlog.core.tiering.owners import ALL_BROKERS, Link
+from raftlog.core.tiering.owners import ALL_BROKERS, RUN_TAKE, Link
 from raftlog.core.tiering.state import State, is_carried
 from raftlog.environment import ObjectStore
 from raftlog.errors import ConfigError, RaftlogError, StoreError
@@ -53,6 +53,7 @@ __all__ = ["Restore", "RestoreOptions", "restore_cluster"]
 LOSSES_NAMED_MAX: Final = 3
 SILENCE_MS_MIN: Final = 5000  # A keeper with a short period may still be this late.
 LOOK_MS: Final = 1000  # Between two looks at the claim.
+TAKEN: Final = f"The archive may be taken over already, so repeat the restore. To give it back to its former cluster instead, {RUN_TAKE} there"
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -67,7 +68,10 @@ class Restore:
 
 
 def restore_cluster(options: RestoreOptions, *, on_progress: OnProgress = lambda _: None) -> Restore:
-    """Write the directories of a new cluster. It can be repeated after any failure. `on_progress` gets events, too. Raises ClientError."""
+    """Write the directories of a new cluster. It can be repeated after any failure. `on_progress` gets events, too. Raises ClientError.
+
+    A KeyboardInterrupt gets a note if the archive may be taken over.
+    """
     restorer = None
     try:
         pairs = store_settings(options.archive, options.settings, tell=lambda text: on_progress(Progress(text)))
@@ -78,10 +82,14 @@ def restore_cluster(options: RestoreOptions, *, on_progress: OnProgress = lambda
             stack.callback(lambda: runner.run(store.close()))
             restorer = _Restorer(options, runner, store, folder, on_progress)
             return restorer.run(pairs)
+    except KeyboardInterrupt as interrupt:
+        if restorer is not None and restorer.is_taken:
+            interrupt.add_note(TAKEN)
+        raise
     except (RaftlogError, ClientError, OSError) as error:
         known = file_error(error.filename or options.directory, error) if isinstance(error, OSError) else error
         if restorer is not None and restorer.is_taken:
-            raise ClientError(f"{known}. The archive may be taken over already, so repeat the restore") from None
+            raise ClientError(f"{known}. {TAKEN}") from None
         raise known if isinstance(known, ClientError) else ClientError(str(known)) from None
 
 

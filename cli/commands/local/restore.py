@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
+from raftlog.client.errors import Interrupted
 from raftlog.client.progress import Progress
 from raftlog.text.display import counted, duration_text, iso_time
 
@@ -110,6 +111,10 @@ def restore(
 
     try:
         result = restore_cluster(options, on_progress=show)
+    except KeyboardInterrupt as interrupt:
+        if notes := getattr(interrupt, "__notes__", None):
+            raise Interrupted(f"the restore was interrupted. {notes[-1]}") from None
+        raise
     finally:
         status.clear()
     if session.as_json:

@@ -403,6 +403,12 @@ def test_a_killed_restore_does_not_start_and_can_be_repeated(archive: Path, tmp_
         assert read(cluster.bootstrap_servers, "prices", 21)[-1].leader_epoch() > 4_000_000  # The first attempt has used a gap.
 
 
+def test_ctrl_c_says_whether_the_archive_is_taken(archive: Path, tmp_path: Path) -> None:
+    for step, is_taken in (("make_plan", False), ("write_bootstrap_checkpoint", True)):
+        with mock.patch(f"raftlog.local.restore.{step}", side_effect=KeyboardInterrupt):
+            assert ("archive.claim=take" in restore(archive, "--dir", tmp_path / "new", "--nodes", 1, status=130)) == is_taken
+
+
 def test_a_running_cluster_loses_its_archive_only_on_request(tmp_path: Path) -> None:
     (archive := tmp_path / "archive").mkdir()
     with Cluster(1, {"archive.url": str(archive), "archive.interval.ms": 300_000, **PATIENT}) as cluster:
