@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -11,7 +12,7 @@ from raftlog.client.errors import ClientError, InvalidArgument, reason_of
 from raftlog.config import archive_url
 from raftlog.errors import ConfigError, StoreError
 
-from .node_files import check_path, edit_properties, found_cluster_id, log_directories, read_properties
+from .node_files import check_path, directories_of, edit_properties, found_cluster_id, log_directories, read_properties
 
 if TYPE_CHECKING:
     from raftlog.config.node import Settings
@@ -204,7 +205,19 @@ def choose_archive(text: str | None, overrides: Mapping[str, str], *, home: Path
     pairs = store_settings(text, overrides, tell=notes.append)
     cluster_id = next(filter(None, (found_cluster_id(place) for settings in found for place in log_directories(settings))), None)
     begin_archive(pairs, home=home, cluster_id=cluster_id)
-    return ArchiveChange(pairs if found else pairs | NEW_CLUSTER, (f"archive: {pairs[URL]}", *notes, *([OF_EXISTING] if found else [])))
+    return ArchiveChange(pairs if found else pairs | NEW_CLUSTER, (f"archive: {pairs[URL]}", *notes, *([_note_on_existing(found)] if found else [])))
+
+
+def _note_on_existing(nodes: Sequence[Mapping[str, str]]) -> str:
+    """Return what becomes of the records of a cluster whose files had no archive."""
+    from raftlog.core.tiering.owners import RUN_NEW, has_claimed, tokens_of
+    from raftlog.datadir.stored import read_metadata
+
+    for directory in (directory for settings in nodes for directory in directories_of(settings)):
+        with suppress(OSError):  # The node reports a failed disk.
+            if has_claimed(tokens_of(read_metadata(directory).image)):
+                return f"this cluster has had an archive before. If this is another place, nothing is archived until you {RUN_NEW}"
+    return OF_EXISTING
 
 
 def _is_same(url: str, stored: str) -> bool:

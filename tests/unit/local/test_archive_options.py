@@ -15,7 +15,9 @@ import pytest
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
 from raftlog.client.session import Session
-from raftlog.core.tiering.owners import Link
+from raftlog.core.metadata.image import MetadataImage
+from raftlog.core.tiering.owners import ALL_BROKERS, Link, Token
+from raftlog.datadir.stored import StoredMetadata
 from raftlog.doctor.diagnosis import diagnose_directory
 from raftlog.local.archive_options import KEYS, NEW_CLUSTER, URL, settings_of_store, store_settings
 from raftlog.local.first_start import FirstStart
@@ -106,6 +108,13 @@ def test_an_existing_cluster_gets_an_archive_but_no_tiering(up: Up, tmp_path: Pa
     assert "backed up as copies" in up(archive="backup", nodes=2).files.notes[-1]
     assert values(URL) == [str(tmp_path / "backup")] * 2
     assert [values(name) for name in NEW_CLUSTER] == [[None, None]] * 2
+
+
+def test_a_cluster_that_has_had_an_archive_is_not_promised_a_backup(up: Up, monkeypatch: pytest.MonkeyPatch) -> None:
+    up(nodes=1)
+    image = MetadataImage(configs={ALL_BROKERS: {Token(1, 1, "00").config_name: "0"}})
+    monkeypatch.setattr("raftlog.datadir.stored.read_metadata", lambda _: StoredMetadata(image))
+    assert "nothing is archived until you run" in up(archive="backup").files.notes[-1]
 
 
 @pytest.mark.parametrize(
