@@ -125,13 +125,13 @@ class _Restorer:
         remote_metadata = own_topic(REMOTE_METADATA_TOPIC, uuid.uuid4(), settings, node_count=self._node_count)
         survey, plan = self._look(surveyor, remote_metadata, owner.generation + 1)
         now_ms = self._environment.clock.wall_ms()  # Both looks use it, so that nothing else expires after the takeover.
-        expired = expired_topics(survey, now_ms=now_ms)
+        expired = expired_topics(survey, now_ms=now_ms, keeps=options.keep_expired)
         needs_choice = self._check_expired(expired)
         cluster_id, link = found_cluster_id(Path(nodes[0].metadata_directory)) if nodes else None, None
         if cluster_id is not None and not options.read_only:
             link = self._take_over(cluster_id, owner)
             survey, plan = self._look(surveyor, remote_metadata, link.generation)
-            expired = expired_topics(survey, now_ms=now_ms)
+            expired = expired_topics(survey, now_ms=now_ms, keeps=options.keep_expired)
         if options.keep_expired:
             survey.chosen.topics.update({each.topic: keeping_all(survey.chosen.topics[each.topic], survey) for each in expired})
         image = survey.state.image if access is None else access.image(survey.state)
@@ -149,7 +149,7 @@ class _Restorer:
             return False
         if options.dry_run:
             return True
-        advice = "Add --keep-expired, which sets retention.ms=-1 for such topics, or --drop-expired"
+        advice = "Add --keep-expired, which sets retention.ms=-1 for all topics with records, or --drop-expired"
         raise ClientError(f"{expired_text(urgent)}. The new cluster would delete them, also from the archive. {advice}")
 
     def _access(self, state: State) -> Access | None:

@@ -54,7 +54,7 @@ class RestoreOptions:
     deleted: Sequence[str] = ()
     read_only: bool = False
     accept_loss: bool = False
-    keep_expired: bool = False  # Topics whose records have passed their retention since the loss get retention.ms=-1.
+    keep_expired: bool = False  # All topics with records get retention.ms=-1, so that none expires.
     drop_expired: bool = False  # The new cluster may delete such records, however many they are.
     dry_run: bool = False
     yes: bool = False  # Take the archive even from a running cluster.

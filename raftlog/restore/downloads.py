@@ -6,7 +6,7 @@ import struct
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from raftlog.core.log.producers import ProducerStates
 from raftlog.core.tiering.copies import Head
@@ -19,9 +19,17 @@ from raftlog.restore.segments import Lineage
 from raftlog.storage.archived_copies import read_batches
 from raftlog.storage.loading import end_marker
 
-AGES_MAX: Final = 256  # Beyond that, every second one is dropped.
+AGES_MAX: Final = 256  # The offsets of a copy are divided into this many ranges.
 
 _LENGTH: Final = struct.Struct(">I")
+
+
+class Age(NamedTuple):
+    """A range of a log. Each of its batches or segments counts with its newest timestamp, as it does for the retention."""
+
+    end_offset: Offset
+    oldest_ms: int
+    newest_ms: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,7 +40,7 @@ class Download:
     path: Path
     first_offset: Offset  # Where the local log must begin.
     producers: ProducerStates
-    ages: list[tuple[Offset, int]]  # Evenly spread ends of batches, each with the newest timestamp before it.
+    ages: list[Age]
 
     def __iter__(self) -> Iterator[bytes]:
         with self.path.open("rb") as file:
@@ -55,7 +63,7 @@ class Downloads:
         path = self._folder / f"{name.topic_id.hex}-{name.partition}"
         producers = ProducerStates() if after is None else after.producers()
         first_offset = start_offset = head.start_offset if after is None else after.last.end_offset
-        ages, stride, count, newest_ms = list[tuple[Offset, int]](), 1, 0, -1
+        ages, stride = dict[int, Age](), 1 + max(0, head.end_offset - start_offset) // AGES_MAX
         with path.open("wb") as file:
             async for part in read_batches(self._store, name, head):
                 batches = []
@@ -64,16 +72,14 @@ class Downloads:
                         if verify(batch).end_offset > start_offset:
                             first_offset = min(first_offset, header.base_offset)
                             batches.append(batch)
-                            count, newest_ms = count + 1, max(newest_ms, header.max_timestamp_ms)
-                            if count % stride == 0:
-                                ages.append((header.end_offset, newest_ms))
-                                if len(ages) == AGES_MAX:
-                                    ages, stride = ages[1::2], 2 * stride
+                            number, time_ms = header.end_offset // stride, header.max_timestamp_ms
+                            _, oldest_ms, newest_ms = ages.get(number, (0, time_ms, time_ms))
+                            ages[number] = Age(header.end_offset, min(oldest_ms, time_ms), max(newest_ms, time_ms))
                             if header.is_transactional:
                                 producers.update(header, base_offset=header.base_offset, now_ms=0, marker=end_marker(header, batch))
                 except (CorruptMessage, UnsupportedForMessageFormat) as error:
                     raise ObjectDamaged(f"the copy of {name} has a damaged batch: {error}") from None
                 if is_kept and batches:
                     file.writelines((_LENGTH.pack(sum(map(len, batches))), *batches))
-        self._done[name] = request, Download(head, path, first_offset, producers, [*ages, (head.end_offset, newest_ms)] if count else [])
+        self._done[name] = request, Download(head, path, first_offset, producers, list(ages.values()))
         return self._done[name][1]

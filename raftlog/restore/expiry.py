@@ -1,6 +1,7 @@
 """PURE. Finds the records that have passed `retention.ms` since the loss. The new cluster would delete them, also from the archive.
 
 A prompt restore has a few of those, and they get a note. A late one may lose all records, so there the user must choose.
+Only the newest timestamp of a batch or segment is known, and any of its records may be older. So to keep them, all topics lose their retention.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from raftlog.config.archive import LIKE_RETENTION
 from raftlog.config.topic import TopicConfig
 from raftlog.core.tiering.segments import RemotePartition, SegmentState
 from raftlog.ids import INTERNAL_TOPICS, Offset, TopicName
+from raftlog.restore.downloads import Age
 from raftlog.restore.metadata import NewTopic
 from raftlog.restore.partitions import RestoredPartition
 from raftlog.restore.survey import Survey
@@ -35,8 +37,11 @@ class ExpiredTopic:
     needs_choice: bool  # Without --keep-expired or --drop-expired, it stops a restore.
 
 
-def expired_topics(survey: Survey, *, now_ms: int) -> list[ExpiredTopic]:
-    """Return the topics with records that the first retention check of the new cluster may delete."""
+def expired_topics(survey: Survey, *, now_ms: int, keeps: bool = False) -> list[ExpiredTopic]:
+    """Return the topics with records that the first retention check of the new cluster may delete.
+
+    With `keeps`, return all that have records and a retention by time.
+    """
     found, noted_ms = [], {note.topic.topic_id: note.head.written_ms for note in survey.deleted}
     for name, topic in survey.chosen.topics.items():
         former, config = TopicConfig.resolve(survey.former, topic.configs), TopicConfig.resolve(survey.settings, topic.configs)
@@ -46,38 +51,40 @@ def expired_topics(survey: Survey, *, now_ms: int) -> list[ExpiredTopic]:
         known_ms = noted_ms[topic.topic_id] if is_undeleted else survey.state.head.written_ms
         for each in survey.partitions[name]:
             last_ms = known_ms if each.position is None else each.position.written_ms
-            start_then = _start_at(each, last_ms - former.retention_ms if former.deletes and former.retention_ms >= 0 else 0)
-            start_now = _start_at(each, now_ms + survey.settings.log_retention_check_interval_ms - config.retention_ms)
+            start_then = _start_at(each, last_ms - former.retention_ms if former.deletes and former.retention_ms >= 0 else 0, rounds_up=False)
+            start_now = _start_at(each, now_ms + survey.settings.log_retention_check_interval_ms - config.retention_ms, rounds_up=True)
             total += each.end_offset - start_then
             if start_now > start_then:
                 expired += start_now - start_then
                 is_late |= now_ms - last_ms > LATE_MS
-        if expired:
+        if expired or (keeps and any(each.start_offset < each.end_offset for each in survey.partitions[name])):
             matters = is_undeleted or (is_late and config.retention_ms >= LONG_RETENTION_MS)
-            needs_choice = matters and expired >= total * LARGE_SHARE
+            needs_choice = matters and expired >= max(1, total * LARGE_SHARE)
             found.append(ExpiredTopic(topic=name, retention_ms=config.retention_ms, expired=expired, total=total, needs_choice=needs_choice))
     return found
 
 
-def _start_at(partition: RestoredPartition, oldest_ms: int) -> Offset:
-    """Return where a log begins without its first records that are older than a time."""
+def _start_at(partition: RestoredPartition, time_ms: int, *, rounds_up: bool) -> Offset:
+    """Return where a log begins without its first records that are older than a time. With `rounds_up`, a range that has some of them goes, too."""
     start_offset = partition.start_offset
-    for end_offset, newest_ms in _ages(partition):
-        if end_offset > start_offset:
-            if not 0 <= newest_ms < oldest_ms:
-                break
-            start_offset = end_offset
+    for number, age in enumerate(age for age in _ages(partition) if age.end_offset > partition.start_offset):
+        if (age.oldest_ms if rounds_up else age.newest_ms) >= time_ms:
+            break
+        start_offset = age.end_offset
+        if number and age.newest_ms >= time_ms:  # The young batches of the first range may lie below the start.
+            break
     return start_offset
 
 
-def _ages(partition: RestoredPartition) -> Iterator[tuple[Offset, int]]:
-    """Yield the end and the newest timestamp of adjacent ranges of a log."""
+def _ages(partition: RestoredPartition) -> Iterator[Age]:
+    """Yield adjacent ranges of a log."""
     if (lineage := partition.lineage) is not None:
         remote = RemotePartition(partition.name)
         for segment in sorted((each.segment for each in partition.handed_over), key=lambda each: each.start_offset):
             remote.add(segment, SegmentState.COPY_FINISHED)
         for part in remote.parts_from(partition.start_offset, lineage.epochs, end_offset=lineage.last.end_offset):
-            yield part.end_offset, part.segment.max_timestamp_ms if part.segment.max_timestamp_ms >= 0 else part.segment.started_ms
+            newest_ms = part.segment.max_timestamp_ms if part.segment.max_timestamp_ms >= 0 else part.segment.started_ms
+            yield Age(part.end_offset, newest_ms, newest_ms)
     if partition.copy is not None:
         yield from partition.copy.ages
 
@@ -98,7 +105,8 @@ def expired_text(topics: list[ExpiredTopic]) -> str:
 def expiry_notices(survey: Survey, topics: list[ExpiredTopic], *, keeps: bool, read_only: bool, now_ms: int) -> Iterator[str]:
     """Say what the new cluster deletes at once, or keeps."""
     if topics and keeps:
-        yield f"{expired_text(topics)}. Their topics get retention.ms=-1: set a retention again when you no longer need these records"
+        named = _some({each.topic: "" for each in topics})
+        yield f"--keep-expired sets retention.ms=-1 for {named}. Set a retention again when you no longer need the old records, or the disks fill"
     elif topics:
         where = "but not from the archive" if read_only else "also from the archive"
         yield f"{expired_text(topics)}. The new cluster deletes them soon after its start, {where}; --keep-expired keeps them"

@@ -164,6 +164,31 @@ async def test_a_late_restore_needs_a_choice_and_a_prompt_one_does_not(scene: Sc
 
 
 @on_stage()
+async def test_a_few_large_batches_expire_before_many_small_ones(scene: Scene, tmp_path: Path) -> None:
+    await scene.create(**PLAIN | {"retention_ms": 7 * DAY_MS, "segment_bytes": 2**20, "message_timestamp_after_max_ms": 31 * DAY_MS})
+    for age_ms, count in ((-30 * DAY_MS, 1), (6 * DAY_MS, 1), (6 * DAY_MS, 1000), *[(0, 1)] * 600):
+        topics = [{"name": TOPIC, "partition_data": [{"index": 0, "records": encode_batch([Record(0, T0 - age_ms, None, b"")] * count)}]}]
+        await scene.ask_leader(ApiKey.PRODUCE, {"acks": -1, "timeout": 4500, "topic_data": topics})
+    await asyncio.sleep(2 * INTERVAL_S)
+    scene.store.set_fault(StoreFault.DOWN, only=lambda method, key: method in WRITES and key.startswith(COPIES))
+    await scene.delete_records(1)  # The copy still has the record from the future, which holds nothing back any more.
+    await asyncio.sleep(INTERVAL_S)
+    survey = await surveyed(scene, tmp_path)
+    ((count, total, needs_choice),) = expired(survey, 2 * DAY_MS)
+    assert 1001 <= count <= 1010 and total == 1601 and needs_choice
+
+
+@pytest.mark.parametrize("is_tiered", [True, False])
+@pytest.mark.parametrize("ages_ms", [(8 * DAY_MS,), (0, 8 * DAY_MS), ()], ids=["before the loss", "behind a young one", "empty"])
+@on_stage(log_retention_check_interval_ms=HOUR_MS)
+async def test_keeping_covers_every_expired_record(scene: Scene, tmp_path: Path, is_tiered: bool, ages_ms: tuple[int, ...]) -> None:
+    await scene.create(local_retention_bytes=-2, remote_storage_enable=is_tiered)
+    await write_aged(scene, *ages_ms)
+    topics = expired_topics(await surveyed(scene, tmp_path), now_ms=T0 + 60_000, keeps=True)
+    assert [(each.topic, each.needs_choice) for each in topics] == ([(TOPIC, False)] if ages_ms else [])
+
+
+@on_stage()
 async def test_a_short_retention_needs_a_choice_only_for_a_deleted_topic(scene: Scene, tmp_path: Path) -> None:
     await scene.create(retention_ms=HOUR_MS)
     await write_aged(scene, 0)

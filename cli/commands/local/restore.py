@@ -65,7 +65,7 @@ def restore(
     read_only: Annotated[bool, typer.Option("--read-only", help="Rehearse: the archive stays with its cluster, and is never written to.")] = False,
     accept_loss: Annotated[bool, typer.Option("--accept-loss", help="Restore what is left if objects are missing or damaged.")] = False,
     keep_expired: Annotated[
-        bool, typer.Option("--keep-expired", help="Set retention.ms=-1 for topics whose records have expired since the loss.")
+        bool, typer.Option("--keep-expired", help="Keep records that have expired: set retention.ms=-1 for all topics with records.")
     ] = False,
     drop_expired: Annotated[bool, typer.Option("--drop-expired", help="Let the new cluster delete such records, also from the archive.")] = False,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Only check the archive, and say what would be restored.")] = False,
