@@ -18,7 +18,7 @@ from raftlog.environment import ObjectStore
 from raftlog.errors import ObjectDamaged, ObjectMissing
 from raftlog.ids import NO_LEADER_EPOCH, LeaderEpoch, Offset
 from raftlog.restore.downloads import Download, Downloads
-from raftlog.restore.segments import Described, Lineage, Segments
+from raftlog.restore.segments import Described, Lineage, Segments, rank
 from raftlog.restore.transactions import ArchivedEnd
 from raftlog.storage.archived_copies import list_copy, read_head
 
@@ -118,6 +118,9 @@ async def choose(
                 problems.append(str(error))
                 before, listing = (before, {}) if head is None else (head.stamp, listing)
             continue
+        if found.losses and (reason := _why_nothing_is_lost(found, kind)):
+            found.notices += [*(each.problem for each in segments.damaged if each.problem in found.losses), f"it lacks some segments, {reason}"]
+            found.losses = []
         is_needed = not kind.is_excluded and not (kind.is_tiered and position is not None and position.archived_end <= found.end_offset)
         (found.losses if is_needed else found.notices).extend(dict.fromkeys(problems))
         _apply_position(found, NO_LEADER_EPOCH if head is None else head.stamp.leader_epoch)
@@ -138,6 +141,8 @@ def _take(found: RestoredPartition, head: Head | None, kind: Kind) -> bool:
         found.notices += segments.notices
     elif (unused := segments.lineage) is not None and unused.start_offset < unused.last.end_offset and (head is None or _is_ahead(unused, head)):
         found.losses.append(f"only its segments reach offset {unused.last.end_offset - 1}, and a compacted topic can't have segments")
+    if lineage is not None and segments.losses and head is not None and not _is_ahead(lineage, head):
+        lineage = None if max(head.start_offset, _known_start(found)) < lineage.start_offset else lineage  # The copy reaches across a gap.
     if lineage is not None:
         found.lineage, found.start_offset, found.end_offset = lineage, lineage.start_offset, lineage.last.end_offset
     if head is None:
@@ -155,6 +160,29 @@ def _take(found: RestoredPartition, head: Head | None, kind: Kind) -> bool:
             found.losses.append(f"its segments do not lead up to its copy, so the log would begin at {head.start_offset}")
     found.lineage, found.start_offset, found.end_offset = None, head.start_offset, head.end_offset
     return True
+
+
+def _known_start(found: RestoredPartition) -> Offset:
+    lineage = found.segments.lineage
+    return max(0 if found.position is None else found.position.start_offset, 0 if lineage is None else lineage.epochs.entries()[0][1])
+
+
+def _why_nothing_is_lost(found: RestoredPartition, kind: Kind) -> str | None:
+    """Return why a partition needs none of the segments that are missing, damaged or left out, or None."""
+    position, lineage, damaged = found.position, found.segments.lineage, found.segments.damaged
+    if found.start_offset > _known_start(found):
+        return None
+    if found.copy is not None and not _is_ahead(lineage, found.copy.head):
+        end = _epochs_of(found.copy.head).latest_epoch, found.end_offset
+        if all(each.start_offset < found.end_offset if each.segment is None else rank(each.segment) <= end for each in damaged):
+            return "but its copy has all records"
+    epochs = [0, *(rank(each.segment)[0] for each in damaged if each.segment is not None)]
+    if lineage is not None:  # A segment without a readable manifest may be as old as the one before the last.
+        epochs.append(lineage.epochs.epoch_at(lineage.last.start_offset - 1))
+    if position is None or position.leader_epoch // EPOCHS_SKIPPED <= max(epochs) // EPOCHS_SKIPPED:
+        return None
+    needed_end = position.archived_end if kind.is_tiered else position.high_watermark
+    return "which an earlier restore has left out" if needed_end <= max(found.end_offset, position.start_offset) else None
 
 
 def _epochs_of(head: Head) -> EpochCache:

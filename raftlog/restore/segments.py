@@ -159,7 +159,7 @@ class SegmentReader:
                 found.damaged.append(Damage(listed.start_offset, described.segment, problem))
             else:
                 found.whole.append(described)
-        found.whole.sort(key=lambda each: (_rank(each.segment), each.segment.started_ms))
+        found.whole.sort(key=lambda each: (rank(each.segment), each.segment.started_ms))
         while found.whole and found.lineage is None:
             last = found.whole[-1].segment
             try:
@@ -194,7 +194,8 @@ class SegmentReader:
         return lineage
 
 
-def _rank(segment: RemoteSegment) -> tuple[LeaderEpoch, Offset]:
+def rank(segment: RemoteSegment) -> tuple[LeaderEpoch, Offset]:
+    """Return what orders the ends of logs: the later leader counts, and then the longer log."""
     return segment.epochs[-1][0], segment.end_offset
 
 
@@ -218,7 +219,7 @@ def _choose(found: Segments, known_start: Offset, retention: Retention) -> None:
             found.losses.append(f"{late}: the others are lost, unless their records were deleted in the last seconds")
     for damage in found.damaged:
         segment = damage.segment
-        is_later = damage.start_offset >= lineage.last.start_offset if segment is None else _rank(segment) > _rank(lineage.last)
+        is_later = damage.start_offset >= lineage.last.start_offset if segment is None else rank(segment) > rank(lineage.last)
         is_earlier = known_start < start_offset > damage.start_offset and (segment is None or segment.end_offset > known_start)
         (found.losses if is_later or is_earlier else found.notices).append(damage.problem)
     shadowed = [

@@ -167,3 +167,21 @@ async def test_a_deleted_topic_comes_back_without_its_deleted_records(scene: Sce
     await asyncio.sleep(SETTLED_S)
     assert not reports & scene.store.objects.keys()
     assert records_of(await backup_of(scene, TOPIC)) == scene.written[2:]
+
+
+@pytest.mark.parametrize("suffix", [".log", ".rsm-manifest"])
+@pytest.mark.parametrize("numbers", [(0,), (1,), (2,), (0, 1, 2)], ids=str)
+@on_stage()
+async def test_a_whole_copy_makes_up_for_damaged_segments(scene: Scene, suffix: str, numbers: tuple[int, ...]) -> None:
+    await scene.create(**PLAIN)
+    await scene.write(9)
+    await asyncio.sleep(SETTLED_S)
+    await scene.configure(remote_storage_enable="true")
+    await scene.until_uploaded()
+    for number in numbers:
+        scene.store.objects[scene.keys(suffix)[number]] = b""
+    backup = await backup_of(scene)
+    assert (records_of(backup), backup.losses) == (scene.written, [])
+    await scene.write(1)
+    await scene.until_uploaded()
+    assert (await backup_of(scene)).losses

@@ -14,10 +14,12 @@ import pytest
 from raftlog.core.log.checkpoint_text import format_checkpoint
 from raftlog.core.log.producers import ProducerStates
 from raftlog.core.tiering.objects import INDEXES, LOG, MANIFEST, Indexes, encode_objects, key_of
+from raftlog.core.tiering.progress import Position
 from raftlog.core.tiering.segments import RemoteName, RemoteSegment
 from raftlog.errors import StoreError
+from raftlog.restore.downloads import Downloads
 from raftlog.restore.metadata import NewTopic, numbers_after, place
-from raftlog.restore.partitions import RestoredPartition
+from raftlog.restore.partitions import Kind, RestoredPartition, choose
 from raftlog.restore.segments import Retention, SegmentReader, Segments
 from raftlog.slices import at_once
 from raftlog.storage.stores.directory import DirectoryStore
@@ -122,6 +124,35 @@ def test_a_damaged_object_is_no_loss_if_others_have_its_records(tmp_path: Path) 
     put(tmp_path, 10, 25).with_suffix(INDEXES).unlink()
     offsets, found = read(tmp_path)
     assert (offsets, found.losses) == ((0, 30), []) and "is missing" in found.notices[0]
+
+
+def losses(root: Path, *, epoch: int, archived_end: int, is_compacted: bool = False) -> list[str]:
+    """Return the losses of a partition without a copy, whose leader has reported."""
+    store, position = DirectoryStore(str(root)), Position(0, epoch, 0, archived_end, archived_end, 0)
+    kind = Kind(is_tiered=not is_compacted, is_compacted=is_compacted, is_excluded=False, is_kept=True)
+    return asyncio.run(choose(store, Downloads(store, root), read(root)[1], {}, position, kind, None)).losses
+
+
+@pytest.mark.parametrize("suffix", [LOG, MANIFEST])
+@pytest.mark.parametrize("end", [0, 10])
+def test_a_loss_that_a_restore_has_accepted_is_none_for_the_next(tmp_path: Path, suffix: str, end: int) -> None:
+    if end:
+        put(tmp_path, 0, end)
+    put(tmp_path, end, 20).with_suffix(suffix).write_bytes(b"")
+    assert losses(tmp_path, epoch=1, archived_end=end)
+    assert losses(tmp_path, epoch=4_000_001, archived_end=20)
+    assert not losses(tmp_path, epoch=4_000_001, archived_end=end)
+    history = {0: 0, 4_000_001: end} if end else {4_000_001: 0}
+    put(tmp_path, end, 15, history)
+    assert not losses(tmp_path, epoch=4_000_001, archived_end=15)
+    put(tmp_path, 15, 18, history).with_suffix(LOG).unlink()
+    assert losses(tmp_path, epoch=4_000_001, archived_end=15)
+
+
+def test_the_segments_of_a_compacted_topic_are_given_up_once(tmp_path: Path) -> None:
+    put(tmp_path, 0, 10)
+    assert losses(tmp_path, epoch=0, archived_end=0, is_compacted=True)
+    assert not losses(tmp_path, epoch=4_000_001, archived_end=0, is_compacted=True)
 
 
 @pytest.mark.parametrize("node_count", [1, 2, 3, 5])
