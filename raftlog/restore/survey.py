@@ -110,7 +110,10 @@ class Surveyor:
         takes = await read_takes(store, notice=outdated.append)
         listings = await self._list()
         noted = (await note_keys(store)).keys() - state.image.topic_names.keys()
-        unnoted = [name for name in (*reader.listed, *listings) if name.topic_id not in noted and name.topic_id not in takes]
+        taken = {topic_id for topic_id, take in takes.items() if take.generation <= state.head.stamp.generation}
+        if len(taken) < len(takes):
+            outdated.append("the newest state is from before archive.claim=take, and may have the topics, configs and ACLs of the other cluster")
+        unnoted = [name for name in (*reader.listed, *listings) if name.topic_id not in noted and name.topic_id not in taken]
         former = replace(self._settings, **{KEYS[name].field: _former_value(state, name) for name in FORMER_SETTINGS})
         schemas = former.archive_schemas_topics
         chosen = choose_topics(state.image, deleted, unnoted, self._selection, self._settings, schemas=schemas, node_count=self._node_count)

@@ -12,6 +12,7 @@ import pytest
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.core.tiering.copies import COPIES, HEAD
 from raftlog.core.tiering.progress import PROGRESS
+from raftlog.core.tiering.state import STATES
 from raftlog.core.tiering.takes import TAKES
 from raftlog.protocol.messages import ApiKey
 from raftlog.storage.archived_cluster import take_over
@@ -185,3 +186,21 @@ async def test_a_whole_copy_makes_up_for_damaged_segments(scene: Scene, suffix: 
     await scene.write(1)
     await scene.until_uploaded()
     assert (await backup_of(scene)).losses
+
+
+@on_stage()
+async def test_the_state_of_the_other_cluster_is_not_restored_in_silence(scene: Scene) -> None:
+    old = await saved(scene)
+    await scene.start(1)
+    await saved(scene)
+    await run_from(scene, old, count=0)
+    await scene.create()
+    await scene.write(5)
+    scene.store.set_fault(StoreFault.DOWN, only=lambda method, key: method in ("put", "create") and key.startswith(STATES))
+    await take(scene)
+    await scene.until_remote()
+    backup = await backup_of(scene)
+    assert "state is from before archive.claim=take" in backup.losses[0] and records_of(backup) == scene.written
+    scene.store.set_fault(None)
+    await asyncio.sleep(SETTLED_S)
+    assert not (await backup_of(scene)).losses
