@@ -73,6 +73,10 @@ def findings_of(survey: Survey, plan: Plan, image: MetadataImage, notices: Seque
     if (unknown := [name for name, time_ms in times_ms.items() if not time_ms]) and (known_ms := min(filter(None, times_ms.values()), default=0)):
         some = f"{counted(len(unknown), 'partition')}, such as {unknown[0]}"
         notices.append(f"the archive does not tell how recent it is for {some}. The others are complete until {iso_time(known_ms)}")
+    undeleted = (each for each in own if each.name.topic in survey.chosen.undeleted and each.start_offset < each.end_offset)
+    if unreported := [each.name for each in undeleted if each.position is None]:
+        some = f"{counted(len(unreported), 'partition')} of deleted topics, such as {unreported[0]}"
+        notices.append(f"the archive does not tell the last start of {some}. Records that DeleteRecords had removed may come back")
     notices += _overdue(own, wait_ms_max=max(BEHIND_MS_MIN, 2 * survey.former.archive_interval_ms))
     if unused := [key for each in own for key in each.unused_keys]:
         some = f"{counted(len(unused), 'segment')}, such as {unused[0]}"

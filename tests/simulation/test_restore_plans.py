@@ -12,6 +12,7 @@ import pytest
 from raftlog.broker.tiering import copy as copying
 from raftlog.core.tiering.copies import COPIES
 from raftlog.core.tiering.progress import PROGRESS
+from raftlog.core.tiering.state import DELETED, STATES
 from raftlog.ids import GROUP_METADATA_TOPIC, REMOTE_METADATA_TOPIC
 from raftlog.protocol.batches import Record, decode_records, encode_batch
 from raftlog.protocol.messages import ApiKey
@@ -36,8 +37,8 @@ async def surveyed(scene: Scene, folder: Path, *deleted: str) -> Survey:
     return await Surveyor(scene.store.client(), folder, selection, settings, node_count=1, keeps_all=True, on_progress=lambda _: None).survey()
 
 
-async def planned(scene: Scene, folder: Path, *, generation: int = 2) -> tuple[Plan, Findings]:
-    survey = await surveyed(scene, folder)
+async def planned(scene: Scene, folder: Path, *deleted: str, generation: int = 2) -> tuple[Plan, Findings]:
+    survey = await surveyed(scene, folder, *deleted)
     plan = make_plan(survey, NewTopic(REMOTE_METADATA_TOPIC, UUID(int=99), (1,), {}), generation=generation, now_ms=0)
     return plan, findings_of(survey, plan, survey.state.image, [])
 
@@ -215,3 +216,20 @@ async def test_a_partition_whose_uploads_stopped_long_before_the_loss_is_named(s
     await scene.start(1)
     await asyncio.sleep(3 * INTERVAL_S)
     assert "none of the records that the brokers reported for 1 partition, such as events-0" in (await planned(scene, tmp_path))[1].notices[0]
+
+
+@pytest.mark.parametrize("failing", [STATES, DELETED])
+@on_stage()
+async def test_deleted_records_do_not_come_back_in_silence_after_failed_writes(scene: Scene, tmp_path: Path, failing: str) -> None:
+    await scene.create()
+    await scene.write(3)
+    await asyncio.sleep(2 * INTERVAL_S)
+    await scene.delete_records(2)
+    await asyncio.sleep(INTERVAL_S)
+    scene.store.set_fault(StoreFault.DOWN, only=lambda method, key: method in WRITES and key.startswith(failing))
+    await scene.ask_anyone(ApiKey.DELETE_TOPICS, {"topics": [{"name": TOPIC}], "timeout": 5000})
+    await asyncio.sleep(2 * INTERVAL_S)
+    scene.store.set_fault(None)
+    await asyncio.sleep(INTERVAL_S)
+    _, findings = await planned(scene, tmp_path, TOPIC)
+    assert (findings.partitions[0].start, "may come back" in str(findings.notices)) == ((2, False) if failing == STATES else (0, True))

@@ -27,7 +27,7 @@ from raftlog.core.tiering.objects import topic_folder, topic_of
 from raftlog.core.tiering.progress import Entry, Progress
 from raftlog.core.tiering.segments import RemoteName
 from raftlog.core.tiering.state import DeletedTopic, State, encode_note
-from raftlog.errors import ObjectDamaged, StoreError
+from raftlog.errors import ObjectDamaged, ObjectMissing, StoreError
 from raftlog.ids import REMOTE_METADATA_TOPIC, TopicId, TopicName
 from raftlog.slices import in_slices
 from raftlog.storage.archived_cluster import note_keys, read_note
@@ -76,12 +76,16 @@ class DeletedTopics:
                 missing[topic_id] = seen
             if count % ITEMS_PER_SLICE == 0:
                 await asyncio.sleep(0)
-        waiting, reports = iter(missing.values()), await self._reports_on(missing) if missing else {}
+        if not missing:
+            return
+        waiting, reports, keys = iter(missing.values()), await self._reports_on(missing), await note_keys(self._archive.store)
 
         async def write() -> None:
             for topic, configs in waiting:
                 if topic.name != REMOTE_METADATA_TOPIC:  # A restore makes a new one.
-                    head = replace(state.head, is_deleted=topic.topic_id in image.deletions, progress=tuple(reports.get(topic.topic_id, ())))
+                    noted = await self._reports_in(keys.get(topic.topic_id, []))
+                    progress = (*noted, *(each for each in reports.get(topic.topic_id, ()) if each not in noted))
+                    head = replace(state.head, is_deleted=topic.topic_id in image.deletions, progress=progress)
                     await self._put(DeletedTopic(head, topic, configs))
                 self._last_seen.pop(topic.topic_id, None)
 
@@ -102,6 +106,13 @@ class DeletedTopics:
                     found.setdefault(topic_id, []).append(replace(report, entries=own))
                 await asyncio.sleep(0)
         return found
+
+    async def _reports_in(self, keys: list[str]) -> tuple[Progress, ...]:
+        """Return the reports in a topic's newest whole note. The brokers may have deleted them since an attempt whose state was not written."""
+        for key in keys:
+            with suppress(ObjectMissing, ObjectDamaged, NewerFormat):
+                return (await read_note(self._archive.store, key)).head.progress
+        return ()
 
     async def _put(self, note: DeletedTopic) -> None:
         content = await in_slices(encode_note(note))
