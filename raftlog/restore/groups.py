@@ -6,7 +6,7 @@ Past the end, the group would skip the records that are written there next. Belo
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, Literal, NamedTuple, TypeAlias
 
@@ -30,6 +30,7 @@ from raftlog.protocol.batches import Record, encode_batch, iterate_batches, iter
 from raftlog.protocol.control_records import encode_end_marker
 from raftlog.restore.transactions import Rewind
 from raftlog.slices import at_once
+from raftlog.storage.loading import end_marker
 
 BATCH_BYTES: Final = 64 * 1024  # A batch is closed at this size.
 
@@ -61,7 +62,7 @@ class RestoredGroups(NamedTuple):
     share_states: list[list[bytes]]
     group_count: int
     moved_groups: list[MovedGroup]
-    rewinds: Mapping[ProducerId, Rewind]  # Those that could be applied.
+    rewinds: Mapping[ProducerId, Rewind]  # Those that could be applied, and those of the producers that continued after them.
 
 
 def restore_groups(
@@ -119,35 +120,67 @@ def _newest(copy: Copy) -> dict[_Key, Struct]:
 
 
 def _rewound(
-    copies: Sequence[Copy], archived: dict[_Key, Struct], rewinds: Mapping[ProducerId, Rewind]
+    copies: Sequence[Copy], archived: dict[_Key, Struct], wanted: Mapping[ProducerId, Rewind]
 ) -> tuple[dict[_Key, Struct], Mapping[ProducerId, Rewind]]:
-    """Return the values without the commits of `rewinds`, and the rewinds that were applied.
+    """Return the values without the commits of `wanted` and those that build on them, and the rewinds that were applied.
 
-    A producer is left as it is if compaction may have removed an offset that its group would have to go back to.
+    A producer is left as it is if compaction may have removed an offset that its group would have to go back to, or if such a producer has
+    overwritten one of its offsets.
     """
+    left: set[ProducerId] = set()
+    rewinds = dict(wanted)
     while rewinds:
+        before = dict(rewinds)
+        found = [_undone(copy, rewinds, left) for copy in copies]
+        if rewinds != before:
+            continue
         kept: dict[_Key, Struct] = {}
         impossible: set[ProducerId] = set()
-        for copy in copies:
-            aborted: set[ProducerId] = set()
-            values = _newest(_aborting(copy, rewinds, aborted))
-            if aborted and _has_gaps(copy) and not _newest(copy).keys() <= values.keys():
-                impossible |= aborted
-            kept |= values
+        for copy, (undone, overwritten) in zip(copies, found, strict=True):
+            kept |= _newest(_aborting(copy, rewinds))
+            impossible.update(undone[key] for key in overwritten)
+            if (without_earlier := [key for key in undone if key in archived and key not in kept]) and _has_gaps(copy):
+                impossible.update(undone[key] for key in without_earlier)
         if not impossible:
             return kept, rewinds
-        rewinds = {producer_id: rewind for producer_id, rewind in rewinds.items() if producer_id not in impossible}
+        left |= impossible
+        rewinds = {producer_id: rewind for producer_id, rewind in wanted.items() if producer_id not in left}
     return archived, rewinds
 
 
-def _aborting(copy: Copy, rewinds: Mapping[ProducerId, Rewind], aborted: set[ProducerId]) -> Iterator[bytes]:
-    """Yield a log in which the markers of `rewinds` abort their transactions. Their producers are added to `aborted`."""
+def _undone(copy: Copy, rewinds: dict[ProducerId, Rewind], left: Container[ProducerId]) -> tuple[dict[_Key, ProducerId], set[_Key]]:
+    """Return the offsets that `rewinds` undo, each with its first such producer, and those of them that a producer in `left` commits later.
+
+    Any other producer that commits one of them later is added to `rewinds`. It has continued after the input that must be read again.
+    """
+    undone: dict[_Key, ProducerId] = {}
+    overwritten: set[_Key] = set()
+    pending: dict[ProducerId, list[bytes | memoryview]] = {}
+    for header, batch in (each for part in copy for each in iterate_batches(part) if each[0].is_transactional):
+        producer_id, place = header.producer_id, Rewind(header.producer_epoch, header.max_timestamp_ms)
+        if not header.is_control:
+            pending.setdefault(producer_id, []).append(batch)
+            continue
+        batches, is_rewound = pending.pop(producer_id, ()), producer_id in rewinds and place >= rewinds[producer_id]
+        if not (undone or is_rewound) or (marker := end_marker(header, batch)) is None or not marker.committed:
+            continue
+        records = (codec.decode(record.key or b"", None) for each in batches for record in iterate_records(each))
+        keys: set[_Key] = {(type(record.key), record.key) for record in records if record is not None}
+        if producer_id in left:
+            overwritten |= keys & undone.keys()
+        elif is_rewound or keys & undone.keys():
+            rewinds[producer_id] = min(rewinds.get(producer_id, place), place)
+            undone.update(dict.fromkeys([key for key in keys if key not in undone], producer_id))
+    return undone, overwritten
+
+
+def _aborting(copy: Copy, rewinds: Mapping[ProducerId, Rewind]) -> Iterator[bytes]:
+    """Yield a log in which the markers of `rewinds` abort their transactions."""
     for part in copy:
         batches: list[bytes | memoryview] = []
         for header, batch in iterate_batches(part):
             rewind = rewinds.get(header.producer_id) if header.is_control else None
             if rewind is not None and (header.producer_epoch, header.max_timestamp_ms) >= rewind:
-                aborted.add(header.producer_id)
                 batches.append(encode_end_marker(header.producer_id, header.producer_epoch, committed=False, coordinator_epoch=0, timestamp_ms=0))
             else:
                 batches.append(batch)

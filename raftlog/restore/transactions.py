@@ -124,11 +124,10 @@ class LastTransactions:
         self._commits: list[_Commit] = []
         self._compacted: list[TornTransactions] = []  # Times in which an id may have had transactions whose records are gone.
         self._owners: dict[ProducerId, _Owner] = {}
-        times_ms = []
-        for copy in coordinators:
-            times_ms.append(copy.complete_ms)
-            self._read(copy)
-        known_ms = min(times_ms, default=0)
+        copies = list(coordinators)
+        known_ms = min((copy.complete_ms for copy in copies), default=0)
+        for copy in copies:
+            self._read(copy, whole_ms=min(self._complete_ms, known_ms))  # A rewind spreads to the producers of other coordinators.
         self._no_owner = _Owner(None, known_ms, Rewind(0, known_ms - SKEW_MS_MAX))
         self._marked: dict[ProducerId, dict[TopicPartition, int]] = {}  # The latest time that the producer's last marker may have.
         for partition, end in ends.items():
@@ -136,7 +135,7 @@ class LastTransactions:
                 if state.coordinator_epoch != NO_COORDINATOR_EPOCH:
                     self._marked.setdefault(producer_id, {})[partition] = state.last_timestamp_ms if state.transaction_start is None else end.cut_ms
 
-    def _read(self, copy: CoordinatorCopy) -> None:
+    def _read(self, copy: CoordinatorCopy, *, whole_ms: int) -> None:
         last: dict[str, tuple[Transaction, int]] = {}
         commits: dict[str, deque[_Commit]] = {}
         for transactional_id, state, gap_count in _states(copy.batches):
@@ -149,7 +148,7 @@ class LastTransactions:
             if before is not None and before.state is State.PREPARE_COMMIT:
                 recent = commits.setdefault(transactional_id, deque())
                 recent.append(_Commit(transactional_id, before, state.updated_ms))
-                is_whole = state.updated_ms + SKEW_MS_MAX < self._complete_ms
+                is_whole = state.updated_ms + SKEW_MS_MAX < whole_ms
                 while is_whole and len(recent) > 1 and recent[0].marked_ms + 3 * SKEW_MS_MAX < before.updated_ms:  # No rewind reaches so far.
                     recent.popleft()
             is_new = state.state is State.EMPTY and state.epoch == 0 and state.previous_producer_id == NO_PRODUCER_ID

@@ -117,6 +117,31 @@ def test_a_group_goes_back_before_lost_transactions_unless_compaction_may_have_r
     assert (groups.moved_groups, groups.rewinds) == ([], {})
 
 
+def test_a_later_transaction_of_another_producer_does_not_skip_the_lost_input() -> None:
+    """After a rebalance, producer 2 has continued where 1 had stopped. Then 3 has done the same with another partition of 2."""
+    copy = log(
+        *(commit(10, producer_id=1), marker(1, time_ms=10), commit(5, partition=1, producer_id=2), marker(2, time_ms=10)),
+        *(commit(20, producer_id=1), marker(1, time_ms=20)),
+        *(commit(25, producer_id=4), marker(4, committed=False, time_ms=25)),
+        *(commit(30, producer_id=2), commit(6, partition=1, producer_id=2), marker(2, time_ms=30)),
+        *(commit(7, partition=1, producer_id=3), marker(3, time_ms=40), commit(1, "other", producer_id=4), marker(4, time_ms=40)),
+    )
+    groups = restore_groups([copy], [], ENDS, {1: Rewind(0, 15)}, now_ms=NOW_MS)
+    assert groups.moved_groups == [MovedGroup("g", "orders", 0, 30, 10, "transaction"), MovedGroup("g", "orders", 1, 7, 5, "transaction")]
+    assert groups.rewinds == {1: Rewind(0, 15), 2: Rewind(0, 30), 3: Rewind(0, 40)}
+
+
+def test_a_group_that_cannot_go_back_does_not_hold_back_another() -> None:
+    batches = [commit(1, producer_id=1), marker(1, time_ms=10), commit(2, producer_id=1), marker(1, time_ms=20)]
+    batches += [commit(9, "new", producer_id=2), marker(2, time_ms=20)]
+    rewinds = dict.fromkeys((1, 2), Rewind(0, 15))
+    groups = restore_groups([log(*batches, start_offset=50)], [], ENDS, rewinds, now_ms=NOW_MS)
+    assert (groups.moved_groups, list(groups.rewinds)) == ([MovedGroup("g", "orders", 0, 2, 1, "transaction")], [1])
+    batches += [commit(3, producer_id=2), marker(2, time_ms=30)]  # Now the offset that stays hides that of 1.
+    groups = restore_groups([log(*batches, start_offset=50)], [], ENDS, rewinds, now_ms=NOW_MS)
+    assert (groups.moved_groups, groups.rewinds) == ([], {})
+
+
 def test_groups_are_in_the_partitions_of_their_coordinators() -> None:
     groups = restore_groups([[], log(commit(1, "a")), log(commit(1, "b"))], [], ENDS, {}, now_ms=NOW_MS)
     assert [len(batches) for batches in groups.offsets] == [0, 1, 1]
