@@ -51,7 +51,9 @@ def _make_plan(survey: Survey, remote_metadata: NewTopic, *, generation: int, no
     offsets, states = survey.partitions.get(GROUP_METADATA_TOPIC, []), survey.partitions.get(SHARE_STATE_TOPIC, [])
     own = [each for each in survey.all() if each.name.topic not in INTERNAL_TOPICS]
     ends = {_short(each.name): each.archived_end() for each in (*own, *offsets) if not each.is_excluded}
-    last = LastTransactions((CoordinatorCopy(each.batches, each.complete_ms) for each in survey.partitions.get(TRANSACTION_STATE_TOPIC, ())), ends)
+    coordinators = (CoordinatorCopy(each.batches, each.complete_ms) for each in survey.partitions.get(TRANSACTION_STATE_TOPIC, ()))
+    current = {name: end for name, end in ends.items() if name.topic not in survey.chosen.undeleted}  # A coordinator may mean a later topic.
+    last = LastTransactions(coordinators, current)
 
     def groups_now() -> RestoredGroups:
         read = {each.name: range(each.start_offset, each.end_offset) for each in own if each.name.topic not in survey.chosen.undeleted}

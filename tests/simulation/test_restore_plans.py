@@ -233,3 +233,23 @@ async def test_deleted_records_do_not_come_back_in_silence_after_failed_writes(s
     await asyncio.sleep(INTERVAL_S)
     _, findings = await planned(scene, tmp_path, TOPIC)
     assert (findings.partitions[0].start, "may come back" in str(findings.notices)) == ((2, False) if failing == STATES else (0, True))
+
+
+@on_stage()
+async def test_a_deleted_topic_does_not_tear_the_transactions_of_the_later_one(scene: Scene, tmp_path: Path) -> None:
+    async def work() -> bool:
+        for topic in (TOPIC, "other"):
+            await producer.write(topic, 0, [(None, b"x")])
+        return True
+
+    await scene.create()
+    await scene.ask_anyone(ApiKey.CREATE_TOPICS, {"topics": [{"name": "other", "num_partitions": 1, "replication_factor": 1}], "timeout": 5000})
+    await scene.write(1)
+    await asyncio.sleep(INTERVAL_S)
+    await scene.ask_anyone(ApiKey.DELETE_TOPICS, {"topics": [{"name": TOPIC}], "timeout": 5000})
+    await scene.create()
+    await asyncio.sleep(INTERVAL_S)
+    producer = scene.transactional("shop")
+    assert await producer.transact(work) == "ok"
+    await asyncio.sleep(3 * INTERVAL_S)
+    assert (await planned(scene, tmp_path, TOPIC))[1].torn_transactions == []
