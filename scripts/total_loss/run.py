@@ -56,6 +56,8 @@ class Run:
     @contextmanager
     def _cluster(self, name: str, *more: str) -> Iterator[subprocess.Popen[bytes]]:
         settings = {**SETTINGS, "archive.interval.ms": round(self.options.interval * 1000)}
+        if self.options.unhurried:  # A node that gets no processor for a while is not taken for dead.
+            settings["broker.session.timeout.ms"] = round(TIMEOUT_S * 1000)
         arguments = ["--dir", str(self.directory / name), "--no-console", "--registry", "--registry-port", str(self.registry_port), *more]
         log = self.directory / f"{name}.log"
         process = start_process(raftlog_command("up", *arguments, *(f"--set={key}={value}" for key, value in settings.items())), log)
@@ -199,7 +201,7 @@ def main() -> int:
     parser.add_argument("--seconds", type=float, default=30.0, metavar="S", help="duration of the load (default 30)")
     parser.add_argument("--interval", type=float, default=10.0, metavar="S", help="archive.interval.ms, in seconds (default 10)")
     parser.add_argument("--quiet", action="store_true", help="stop the clients before the loss")
-    parser.add_argument("--unhurried", action="store_true", help="expect only what the archive says it has")
+    parser.add_argument("--unhurried", action="store_true", help="expect only what the archive says it has, and wait for slow nodes")
     parser.add_argument("--base-port", type=int, metavar="N", help="the first port (default: a free one)")
     parser.add_argument("--dir", type=Path, metavar="PATH", help="a new directory in which the data and the logs are kept")
     options = parser.parse_args()

@@ -71,11 +71,14 @@ def ends_of(report: Any) -> dict[str, tuple[int, int]]:
     return {f"{each['topic']}-{each['partition']}": (each["start"], each["end"]) for each in report["partitions"]}
 
 
-def wait_for_archive(archive: Path, ends: dict[str, tuple[int, int]], *, is_complete: bool = True, **counts: int) -> None:
+def wait_for_archive(
+    archive: Path | str, ends: dict[str, tuple[int, int]], *, settings: dict[str, str] | None = None, is_complete: bool = True, **counts: int
+) -> None:
     now_ms = time.time() * 1000
+    options = RestoreOptions(archive=str(archive), directory=Path("unused"), settings=settings or {}, dry_run=True)
 
     def is_there() -> bool:
-        findings = restore_cluster(RestoreOptions(archive=str(archive), directory=archive.with_name("unused"), dry_run=True)).findings
+        findings = restore_cluster(options).findings
         found = {f"{each.topic}-{each.partition}": (each.start, each.end) for each in findings.partitions}
         is_whole = not findings.losses and not any("is newer than the archived metadata" in notice for notice in findings.notices)
         return found == ends and counts.items() <= findings.counts.items() and is_whole and (findings.complete_ms or 0) > now_ms * is_complete
@@ -205,7 +208,9 @@ def test_a_rehearsal_writes_nothing_and_a_client_beyond_its_end_notices(archive:
         assert values_of(servers, "orders", 2 * COUNT - 8) == [*VALUES[10:], b"committed", b"last", *VALUES]
         config = {"bootstrap.servers": servers, "group.id": "old", "auto.offset.reset": "error", "log_level": 0}
         with contextlib.closing(Consumer(config)) as consumer:
-            consumer.assign([TopicPartition("orders", 0, COUNT + 50, leader_epoch=0)])
+            consumer.assign([TopicPartition("orders", 0, 10)])
+            assert consumer.poll(WAIT_S).offset() == 10
+            consumer.seek(TopicPartition("orders", 0, COUNT + 50, leader_epoch=0))  # Unlike `assign`, this always checks the epoch.
             assert "truncation" in consumer.poll(WAIT_S).error().str()
     assert content_of(archive) == before
 
@@ -454,7 +459,11 @@ def test_open_transactions_are_aborted_and_a_group_is_moved_back(tmp_path: Path)
         whole.commit_transaction(WAIT_S)
         admin.alter_offsets("billing", offsets={("orders", 0): 3})
         wait_for_archive(archive, {"orders-0": (0, 2), "prices-0": (0, 3)}, is_complete=False, groups=1)
-        eventually(lambda: [each for each in restore(archive, "--dry-run")["torn_transactions"] if each["count"]], "the coordinator's copy")
+        eventually(
+            lambda: [each for each in restore(archive, "--dry-run")["torn_transactions"] if each["count"]],
+            "the coordinator's copy",
+            ignoring=AssertionError,  # The cluster may delete an object that a slow dry run has listed.
+        )
         del whole, stuck, producer
     report = restore(archive, "--dir", tmp_path / "new", "--nodes", 1)
     (torn,) = (each for each in report["torn_transactions"] if each["count"])

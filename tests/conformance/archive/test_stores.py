@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import errno
 import functools
 import logging
@@ -22,7 +23,7 @@ from raftlog.environment import ObjectStore, StoredObject
 from raftlog.errors import ObjectMissing, StoreError
 from raftlog.storage.stores.opening import open_url
 from raftlog.testing import Cluster
-from tests.conformance.archive.test_restore import QUICK, ends_of, restore, send, values_of
+from tests.conformance.archive.test_restore import QUICK, restore, send, values_of, wait_for_archive
 from tests.restored import in_kit
 from tests.waiting import WAIT_S, eventually, until
 
@@ -266,8 +267,12 @@ def test_a_tiered_cluster_on_s3(server: Seaweed, fault: str, caplog: pytest.LogC
     if fault == "none":
 
         async def contents() -> list[bytes]:
-            store = opened(settings)
-            return [bytes(await store.get(key)) for key in await keys(store)]
+            store, found = opened(settings), []
+            for key in await keys(store):
+                with contextlib.suppress(ObjectMissing):  # The server may carry out the cluster's last deletion late.
+                    found.append(bytes(await store.get(key)))
+            assert found
+            return found
 
         everything += str(asyncio.run(contents()))
     assert server.secret not in everything and server.key_id not in everything
@@ -281,8 +286,7 @@ def test_a_cluster_is_restored_from_s3(server: Seaweed, tmp_path: Path) -> None:
         for topic, is_tiered in (("orders", "true"), ("prices", "false")):
             cluster.create_topic(topic, config={"remote.storage.enable": is_tiered})
             send(cluster.bootstrap_servers, topic, values)
-        ends = {"orders-0": (0, 50), "prices-0": (0, 50)}
-        eventually(lambda: ends_of(restore(*arguments, "--dry-run")) == ends, "the archive", ignoring=AssertionError)
+        wait_for_archive(settings["archive.url"], {"orders-0": (0, 50), "prices-0": (0, 50)}, settings=settings)
     report = restore(*arguments)
     assert [each["source"] for each in report["partitions"]] == ["tiered", "copy"] and server.secret not in str(report)
     with in_kit(tmp_path / "new") as cluster:
@@ -300,8 +304,7 @@ def test_topics_with_the_longest_names_are_restored_from_a_directory(tmp_path: P
         for topic, is_tiered in topics.items():
             cluster.create_topic(topic, config={"remote.storage.enable": is_tiered})
             send(cluster.bootstrap_servers, topic, values)
-        ends = {f"{topic}-0": (0, 2) for topic in topics}
-        eventually(lambda: ends_of(restore(*arguments, "--dry-run")) == ends, "the archive", ignoring=AssertionError)
+        wait_for_archive(archive, {f"{topic}-0": (0, 2) for topic in topics})
     assert [each["source"] for each in restore(*arguments)["partitions"]] == ["copy", "tiered"]
     with in_kit(tmp_path / "new") as cluster:
         assert [values_of(cluster.bootstrap_servers, topic, 2) for topic in topics] == [values, values]

@@ -27,6 +27,7 @@ from raftlog.errors import ConfigError, ObjectMissing, StoreError
 from raftlog.local.authority import Authority
 from raftlog.storage.stores.opening import open_url, store_settings
 from raftlog.storage.stores.s3_access import access_of
+from tests.waiting import WAIT_S
 
 KEYS = {"archive.s3.access.key.id": "own-id", "archive.s3.secret.access.key": "hunter2"}
 NODE = {"node.id": "1", "process.roles": "broker", "controller.quorum.voters": "0@localhost:9093"}
@@ -174,6 +175,7 @@ def test_the_variables_of_aws_are_ignored(settings: dict[str, str], monkeypatch:
 
 @pytest.mark.parametrize("status", [403, 404, 503])
 def test_an_error_does_not_repeat_credentials_from_the_environment(status: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("raftlog.storage.stores.s3.CONNECT_S_MAX", WAIT_S)  # It also ends the retries, which are counted here.
     for name in ("ACCESS_KEY_ID", "SECRET_ACCESS_KEY", "SESSION_TOKEN"):
         monkeypatch.setenv(f"AWS_{name}", "hunter2")
     with serving() as server, pytest.raises(StoreError, match=f"^s3://bucket/shop/a at .*: the server answered {status}") as raised:
