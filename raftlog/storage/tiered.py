@@ -35,8 +35,8 @@ class TieredLog(LogCuts):
                 raise self._fail(error) from error
             return None
 
-    async def drop_oldest(self) -> bool:
-        """Delete the first segment, which is in the archive and below the recovery point. Its records stay part of the log."""
+    async def drop_oldest(self, *, is_archived: Callable[[], bool] = lambda: True) -> bool:
+        """Delete the first segment, which is below the recovery point, if `is_archived` is true at that moment. Its records stay part of the log."""
         changes, offset = self.segments.changes, self.segments.bases[1]
         assert offset <= self.flusher.recovery_point  # So the leader epochs of the segment are on disk.
         snapshot = await self.snapshot_at(offset)
@@ -52,7 +52,7 @@ class TieredLog(LogCuts):
             await self._directory.sync_later()  # Otherwise a power loss could bring this segment back, but not the next one.
             return self.segments.bases[0] == offset
 
-        return await self._change_start(changes, lambda: self.config.remote_storage_enable, drop)
+        return await self._change_start(changes, lambda: self.config.remote_storage_enable and is_archived(), drop)
 
     async def continue_at(
         self, offset: Offset, epochs: Sequence[tuple[LeaderEpoch, Offset]], snapshot: Buffer, *, is_wanted: Callable[[], bool]

@@ -13,7 +13,7 @@ from raftlog.broker.tiering.remote_files import Source
 from raftlog.broker.tiering.tiering import UPLOADING
 from raftlog.core.coordinators.share.records import SharePartition
 from raftlog.core.tiering.objects import BLOCK_BYTES
-from raftlog.errors import ErrorCode, StorageError, StoreError
+from raftlog.errors import ErrorCode, StorageError
 from raftlog.ids import REMOTE_METADATA_TOPIC, TopicPartition
 from raftlog.protocol.batches import Record, decode_records, encode_batch, iterate_batches
 from raftlog.protocol.messages import ApiKey
@@ -289,25 +289,6 @@ async def test_a_transaction_that_compaction_has_removed_is_not_open_in_the_arch
     tiering = scene.tiering()
     (remote,) = tiering.archive.topic.catalog.partitions.values()
     assert {await tiering.files.oldest_open(Source.of(remote.name, segment)) for segment in remote.finished} <= {None, 14}
-
-
-@pytest.mark.parametrize("is_committed", [True, False])
-@on_stage()
-async def test_tiering_is_turned_on_again_while_a_deletion_is_uncertain(scene: Scene, is_committed: bool) -> None:
-    await scene.create(local_retention_bytes=-2)
-    await scene.write(9)
-    await scene.until_uploaded()
-    topic, keys = scene.tiering().archive.topic, set(scene.keys(""))
-    with mock.patch.object(topic, "append", side_effect=StoreError("no answer")) as append:
-        await scene.configure(remote_storage_enable="false", remote_log_delete_on_disable="true")
-        await scene.until(lambda: append.called)
-        await scene.configure(remote_storage_enable="true", local_retention_bytes=0)
-        await asyncio.sleep(QUIET_S)
-    if is_committed:
-        await topic.append(*append.call_args_list[0].args)
-    await scene.until(lambda: keys.isdisjoint(scene.keys("")))
-    await scene.until_remote()
-    assert await scene.read() == scene.written
 
 
 @pytest.mark.parametrize("is_missing", [True, False])

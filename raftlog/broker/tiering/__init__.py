@@ -13,6 +13,7 @@ tier.py             how far one replica is in the archive; its local retention
 uploads.py          a leader copies ranges of its log
 pace.py             spreads the work of uploads over time
 removals.py         a leader applies the retention, and deletes the segments that nobody needs
+checks.py           compares the catalog with the store
 copies.py           looks at each partition that this broker leads, and gives their copies turns
 led.py              how one such partition gets into the archive, and how far it is there
 copy.py             a leader keeps the copy of a partition that is not tiered

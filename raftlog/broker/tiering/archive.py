@@ -14,11 +14,11 @@ from raftlog.broker.tiering.unexpected import UnexpectedErrors
 from raftlog.config.node import Settings
 from raftlog.core.replication.follower import backoff_ms
 from raftlog.core.replication.throttle import Throttle
-from raftlog.core.tiering.objects import INDEXES, LOG, MANIFEST, encode_objects, key_of
-from raftlog.core.tiering.segments import RemoteName, RemoteSegment
+from raftlog.core.tiering.objects import INDEXES, LOG, MANIFEST, encode_objects
+from raftlog.core.tiering.segments import RemoteName
 from raftlog.core.tiering.status import Traffic
 from raftlog.environment import Buffer, Environment, ObjectStore
-from raftlog.errors import CorruptMessage, ObjectMissing, StoreError
+from raftlog.errors import CorruptMessage, StoreError
 from raftlog.storage.extracts import Extract
 
 PARTITIONS_PER_SLICE: Final = 50
@@ -124,15 +124,6 @@ class Archive:
         await self.store.put(key, content)
         await self.claim.confirm()  # As in `put_segment`.
         await self._require_size(key, len(content))
-
-    async def has_segment(self, name: RemoteName, segment: RemoteSegment) -> bool:
-        """Return True if the store shows all objects of a segment. Raises StoreError."""
-        try:
-            log_bytes, *_ = [await self.store.size(key_of(name, segment) + suffix) for suffix in (LOG, INDEXES, MANIFEST)]
-        except ObjectMissing:
-            await self.claim.require_archive()
-            return False
-        return log_bytes == segment.size_bytes
 
     async def _require_size(self, key: str, size_bytes: int) -> None:
         if (stored_bytes := await self.store.size(key)) != size_bytes:

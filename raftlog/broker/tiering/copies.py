@@ -74,11 +74,6 @@ class Copies:
         self.has_news = True
         return copy
 
-    def is_behind(self, tier: Tier) -> bool:
-        """Return True if tiering was switched off, and the copy does not have the records of the remote segments yet."""
-        copy = None if tier.partition.log.config.remote_storage_enable else self.of(tier.partition)
-        return copy is not None and copy.led.mode is Mode.COPIED and copy.led.archived_end() < tier.copied_end
-
     # --- Looking ---
 
     async def run(self) -> None:

@@ -90,6 +90,8 @@ class Copy:
         self._generation = 0
         self._newest: Stamp | None = None  # The newest head, even if it is of no use.
         self._has_objects = False
+        self._is_damaged = False
+        self._needed_end: Offset = 0  # The end of a head that is whole and part of this log, but can't be continued.
         self._draft: _Draft | None = None
         self._purge_count: int | None = None  # As in a draft, for the head.
         self._size_bytes = self._changes = self._written_ms = 0
@@ -100,12 +102,19 @@ class Copy:
 
     def is_due(self) -> bool:
         """Return True if `step` has something to do."""
-        if not self._generation or self._generation != self._archive.claim.generation or self._is_sweep_due() or self._is_removal_due():
+        if not self._generation or self._generation != self._archive.claim.generation or self._is_damaged:
+            return True
+        if self._is_sweep_due() or self._is_removal_due():
             return True
         if self.led.mode is not Mode.COPIED:
             return False
         draft = self._draft
         return self._is_write_due() if draft is None else not self.led.partition.high_watermark <= draft.end_offset < draft.needed_end
+
+    def reaches(self, offset: Offset) -> bool:
+        """Return True if the copy has all local records below an offset."""
+        is_usable = self._generation == self._archive.claim.generation and not self._is_damaged
+        return offset <= max(self.led.partition.log.log_start_offset, self.led.copied_end if is_usable else 0)
 
     @property
     def is_large(self) -> bool:
@@ -158,25 +167,31 @@ class Copy:
     def _is_removal_due(self) -> bool:
         """Return True if the partition has been excluded for the grace time, or if its remote segments have had the records so long."""
         led = self.led
-        if not self._has_objects or led.mode is Mode.COPIED or self._kept_strays() or (led.mode is Mode.TIERED and self._is_ahead_of_tier()):
+        is_unknown = led.head is None and self._removal_ms is None  # Older heads may be of use, and their ends are unknown.
+        if not self._has_objects or self._kept_strays() or not self._is_replaced(led.partition.last_stable_offset if is_unknown else led.copied_end):
             self._removal_ms = None
             return False
         if self._removal_ms is None:
             self._removal_ms = self._grace_end_ms()
         return self._removal_ms <= self._archive.clock.monotonic_ms() and led.is_sure
 
-    def _is_ahead_of_tier(self) -> bool:
+    def _is_replaced(self, end_offset: Offset) -> bool:
+        """Return True if a copy that ends at this offset may be deleted."""
         led = self.led
-        if led.head is None and self._removal_ms is None:  # Older heads may be of use, and their ends are unknown.
-            return led.tiered_end() < led.partition.last_stable_offset
-        return led.tiered_end() < led.copied_end
+        return led.mode is Mode.EXCLUDED or (led.mode is Mode.TIERED and led.tiered_end() >= end_offset)
 
     # --- The steps ---
+
+    async def check(self) -> None:
+        """Make sure that the store still has the copy. Otherwise it counts for nothing until the next step has looked again."""
+        if (head := self.led.head) is not None:
+            listing = await list_copy(self._archive.store, self.led.name)
+            self._is_damaged |= (head.stamp, HEAD) not in listing or head.missing(listing) is not None
 
     async def step(self, *, may_be_large: bool) -> bool:
         """Do what is due, with one piece at most. Return True if more should follow at once."""
         link = await self._archive.claim.confirm()  # While the store is down, nothing is read from the disk.
-        if link.generation != self._generation:
+        if link.generation != self._generation or self._is_damaged:
             await self._load(link)
         if self._is_sweep_due() or self._is_removal_due():
             await self._delete_needless()
@@ -243,6 +258,8 @@ class Copy:
         elif head.stamp.generation == self._generation and head.start_offset <= log.log_start_offset:  # A former leader may have had less on disk.
             self._changes, named = log.segments.changes, set(head.named())
             self._accept(head, needs_sweep=any(stamp not in named for stamp, _ in listing))
+        else:
+            self._needed_end = head.end_offset  # A new leader's high watermark may be lower.
 
     def _accept(self, head: Head, *, needs_sweep: bool) -> None:
         """Schemas are checked regularly even if they do not change, because other uploads wait while their copy is damaged."""
@@ -268,7 +285,7 @@ class Copy:
     def _renewal(self) -> _Draft:
         """A first copy gets a head after each piece. A later one gets its head when it is no worse than the former."""
         head, partition = self.led.head, self.led.partition
-        needed_end = head.end_offset if head is not None else 0 if self._newest is None else partition.high_watermark
+        needed_end = head.end_offset if head is not None else 0 if self._newest is None else max(self._needed_end, partition.high_watermark)
         now_ms = self._archive.clock.monotonic_ms()
         return _Draft(pieces=[], end_offset=0, needed_end=needed_end, purge_count=None, renewed_ms=0, is_renewal=True, advanced_ms=now_ms)
 
@@ -281,7 +298,7 @@ class Copy:
         led, log = self.led, self.led.partition.log
 
         def is_valid() -> bool:
-            return led.is_current and led.partition.log is log and not log.segments.is_abandoned
+            return led.is_current and led.mode is Mode.COPIED and led.partition.log is log and not log.segments.is_abandoned
 
         log.keeps_tombstones = self.keeps_tombstones
         if draft.next is None:
@@ -363,21 +380,21 @@ class Copy:
         if next(iter(head_stamps(listing)), None) != self._newest or (head is not None and head.missing(listing) is not None):
             self._forget()
         elif self._is_removal_due():
-            generation, end = self._generation, self._stamp()
+            generation, end, end_offset = self._generation, self._stamp(), led.copied_end
             self._forget()
-            await self._delete([each for each in listing if each[0] < end], generation)
+            await self._delete([each for each in listing if each[0] < end], generation, lambda: self._is_replaced(end_offset))
         elif self._sweep is not None and head is not None:
             old = self._sweep[0]
             named = {*old.named(), *head.named()}
             await self._delete([each for each in listing if each[0] < old.stamp and each[0] not in named], self._generation)
             self._sweep = None if old is head and not led.has_schemas else (head, self._grace_end_ms())
 
-    async def _delete(self, objects: list[tuple[Stamp, str]], generation: int) -> None:
+    async def _delete(self, objects: list[tuple[Stamp, str]], generation: int, is_allowed: Callable[[], bool] = lambda: True) -> None:
         """The heads go first, so that each head that is left has its pieces."""
         archive = self._archive
         for is_head in (True, False):
             keys = [copy_key(self.led.name, stamp) + suffix for stamp, suffix in sorted(objects) if (suffix == HEAD) is is_head]
             for start in range(0, len(keys), KEYS_PER_STEP):
-                if (await archive.claim.confirm()).generation != generation or not self.led.is_sure:
+                if (await archive.claim.confirm()).generation != generation or not self.led.is_sure or not is_allowed():
                     return
                 await archive.store.delete(keys[start : start + KEYS_PER_STEP])

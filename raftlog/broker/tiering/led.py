@@ -49,6 +49,7 @@ class Led:
         self.leading = partition.leading
         self.name = remote_name(partition)
         self.head: Head | None = None  # That of its copy, if it is whole and part of this log.
+        self.reported_start: Offset = 0  # A restore knows that the records below it were deleted.
         self.committed = Waiting(None)
         self._archive = archive
         self._replicas = replicas

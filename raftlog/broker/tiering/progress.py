@@ -9,11 +9,11 @@ from raftlog.broker.replication.partition import Partition
 from raftlog.broker.replication.replicas import ReplicaManager
 from raftlog.broker.tiering.archive import PARTITIONS_PER_SLICE, QUIET_FAILURES, Archive
 from raftlog.broker.tiering.copies import Copies
-from raftlog.broker.tiering.led import Mode, is_excluded
+from raftlog.broker.tiering.led import Led, Mode, is_excluded
 from raftlog.core.tiering.envelope import pack
 from raftlog.core.tiering.progress import PROGRESS, VERSION, Entry, Progress, parse_key, progress_key
 from raftlog.errors import StoreError
-from raftlog.ids import NO_NODE, REMOTE_METADATA_TOPIC
+from raftlog.ids import NO_NODE, REMOTE_METADATA_TOPIC, Offset
 
 REPORTING: Final = "writing this broker's progress to the archive"
 WRITES_PER_INTERVAL: Final = 3
@@ -58,7 +58,8 @@ class ProgressWriter:
                 found = [parse_key(stored.key) async for stored in archive.store.list(PROGRESS)]
                 self._generation, self._counters = generation, sorted(each[2] for each in found if each and each[:2] == (generation, node_id))
             self._copies.has_news = False
-            progress = Progress(generation=generation, node_id=node_id, written_ms=archive.clock.wall_ms(), entries=await self._entries())
+            written_ms, (entries, starts) = archive.clock.wall_ms(), await self._entries()
+            progress = Progress(generation=generation, node_id=node_id, written_ms=written_ms, entries=entries)
             counter = max(progress.written_ms, 1 + max(self._counters, default=0))
             try:
                 await archive.put_checked(progress_key(generation=generation, node_id=node_id, counter=counter), pack(progress, version=VERSION))
@@ -66,18 +67,23 @@ class ProgressWriter:
                 self._generation = 0  # The object may be there, so the next attempt lists them.
                 raise
             self._counters.append(counter)
+            for led, start_offset in starts.items():
+                led.reported_start = start_offset
             if old := self._counters[:-OBJECTS_KEPT]:
                 await archive.store.delete([progress_key(generation=generation, node_id=node_id, counter=each) for each in old])
                 del self._counters[: len(old)]
 
-    async def _entries(self) -> list[Entry]:
-        entries = []
+    async def _entries(self) -> tuple[list[Entry], dict[Led, Offset]]:
+        """Return the entries, and the starts of the partitions that this broker leads."""
+        entries, starts = [], {}
         for number, partition in enumerate(list(self._replicas.hosted()), 1):
             if (entry := self._entry(partition)) is not None:
                 entries.append(entry)
+            if (copy := self._copies.of(partition)) is not None:
+                starts[copy.led] = partition.log.earliest_offset
             if number % PARTITIONS_PER_SLICE == 0:
                 await asyncio.sleep(0)
-        return entries
+        return entries, starts
 
     def _entry(self, partition: Partition) -> Entry | None:
         """The replicas of a partition without a leader report its start, because the objects of its last leader are deleted in time."""

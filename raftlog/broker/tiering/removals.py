@@ -1,18 +1,25 @@
 """A leader applies the retention to its tiered log, and deletes the remote segments that nobody needs.
 
-The start of the log moves first. A segment is deleted only if it lies below the start, if tiering was turned off, or if its upload never
-finished and other segments have its records.
+No object and no local segment is deleted unless, at that moment, the start of the log has passed its records, or another complete place
+has them, or the user has asked for exactly that. Three functions decide this, and each is asked again after the last wait before its
+deletion: `Removals.needless` for remote segments, `Tier.may_trim` for local ones, and `Copy._is_replaced` for a whole copy.
+
+A record in `__remote_log_metadata` may be committed long after its request has failed, and tiering may be on again by then. So a segment
+that is needless only because tiering is off is marked first, and its deletion starts only if tiering is still off after that commit.
+A replica reads the catalog after it has seen that tiering is on, and so finds the mark. The leader then uploads the records again.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from itertools import chain, islice, takewhile
 from typing import Final
 
 from raftlog.broker.replication.replicas import ReplicaManager
 from raftlog.broker.tiering.archive import Archive
+from raftlog.broker.tiering.copies import Copies
+from raftlog.broker.tiering.led import Led, Mode
 from raftlog.broker.tiering.tier import Tier
 from raftlog.core.tiering import records
 from raftlog.core.tiering.objects import key_of
@@ -29,10 +36,19 @@ def some_segments(remote: RemotePartition) -> list[RemoteSegment]:
     return list(islice(chain((segment for segment, _ in remote.unfinished.values()), remote.finished), SEGMENTS_PER_STEP))
 
 
+def _is_replaced(led: Led, remote: RemotePartition, segment: RemoteSegment) -> bool:
+    """Return True if a segment lies below the start that a restore knows, or if nothing relies on it and other segments have its records."""
+    if remote.state_of(segment.id) is SegmentState.COPY_FINISHED and not remote.is_marked(segment):
+        return segment.end_offset <= led.reported_start
+    partition, start_offset = led.partition, max(segment.start_offset, led.reported_start)
+    return remote.has_range(partition.log.epochs, start_offset=start_offset, end_offset=segment.end_offset, high_watermark=partition.high_watermark)
+
+
 class Removals:
-    def __init__(self, archive: Archive, replicas: ReplicaManager) -> None:
+    def __init__(self, archive: Archive, replicas: ReplicaManager, copies: Copies) -> None:
         self._archive = archive
         self._replicas = replicas
+        self._copies = copies
         self._turns = asyncio.Semaphore(REMOVALS_MAX)
 
     async def move_start(self, tier: Tier, remote: RemotePartition, *, applies_retention: bool) -> None:
@@ -58,23 +74,27 @@ class Removals:
         if start_offset is not None and partition.leading is leading and partition.log is log and log.config is config:
             partition.advance_start(start_offset)
 
-    def needless(self, tier: Tier, remote: RemotePartition) -> list[RemoteSegment]:
-        """Return some segments that the leader may delete."""
-        log = tier.partition.log
-        if tier.partition.leading is None or self._replicas.is_cut_off or self._archive.settings.archive_read_only:
+    def needless(self, tier: Tier, remote: RemotePartition, among: Sequence[RemoteSegment] | None = None) -> list[RemoteSegment]:
+        """Return the segments that the leader may delete now: those of `among`, or else some for one step."""
+        log, copy = tier.partition.log, self._copies.of(tier.partition)
+        if copy is None or not copy.led.is_sure or self._archive.settings.archive_read_only:
             return []
-        if doomed := tier.doomed(remote):  # Even if tiering is on again: no local segment is deleted until their state is certain.
-            return doomed
-        is_off = not log.config.remote_storage_enable and log.config.remote_log_delete_on_disable
-        early = takewhile(lambda segment: is_off or segment.start_offset < log.earliest_offset, remote.finished)
-        found = list(islice((segment for segment in early if is_off or segment.end_offset <= log.earliest_offset), SEGMENTS_PER_STEP))
-        # Its uploader may still finish such a segment, and replicas may then rely on it. So others must have its records.
-        found += (
-            segment
-            for segment, state in remote.unfinished.values()
-            if is_off or state is SegmentState.DELETE_STARTED or segment.end_offset <= max(tier.copied_end, log.earliest_offset)
-        )
-        return found[:SEGMENTS_PER_STEP]
+        led, is_on = copy.led, log.config.remote_storage_enable
+        is_copied = led.reported_start >= log.earliest_offset and copy.reaches(min(remote.end_offset_max, log.log_end_offset))
+        if not is_on and led.mode is Mode.COPIED and not is_copied:
+            return []  # A restore uses all segments until it knows the new start, and the copy has caught up.
+        is_off = not is_on and log.config.remote_log_delete_on_disable
+
+        def is_needless(segment: RemoteSegment) -> bool:
+            if segment.is_mark:
+                return remote.state_of(segment.twin_id) is None
+            return is_off or _is_replaced(led, remote, segment)
+
+        if among is None:
+            early = takewhile(lambda segment: is_off or segment.start_offset < led.reported_start, remote.finished)
+            found = chain(remote.doubtful(), (segment for segment in early if not remote.is_marked(segment)))
+            return list(islice(filter(is_needless, found), SEGMENTS_PER_STEP))
+        return list(filter(is_needless, among))
 
     async def remove_needless(self, tier: Tier) -> None:
         """Raises StoreError."""
@@ -83,26 +103,44 @@ class Removals:
             async with self._turns:
                 await archive.claim.confirm()
                 await self._replicas.checkpoint_log_starts()
-                catalog = await archive.topic.sync()
-                await tier.update(catalog)
-                if not (segments := self.needless(tier, catalog.of(tier.name))):
+                if not await self._remove_some(tier):
                     return
-                tier.removing, tier.removing_for = segments, tier.partition.leading
-                await self.remove(tier.name, segments)
 
-    async def remove(self, name: RemoteName, segments: Sequence[RemoteSegment]) -> None:
+    async def _remove_some(self, tier: Tier) -> bool:
+        """Take one step. Return False if nothing is left to do."""
+        archive, name, config = self._archive, tier.name, tier.partition.log.config
+        if (copy := self._copies.of(tier.partition)) is None:
+            return False
+        if not config.remote_storage_enable:
+            await copy.check()
+        remote = (await archive.topic.sync()).of(name)
+        if tier.partition.log.config is not config or not (segments := self.needless(tier, remote)):
+            return False
+        if tier.pending is not None and any(segment.id == tier.pending.segment.id for segment in segments):
+            tier.pending = None  # A later upload needs another id, because this deletion may be late.
+        fresh = (segment for segment in segments if remote.state_of(segment.id) is not SegmentState.DELETE_STARTED)
+        if marks := [segment for segment in segments if segment.is_mark]:
+            await self.forget(name, marks)
+        elif marks := [segment.mark() for segment in fresh if not remote.is_marked(segment) and not _is_replaced(copy.led, remote, segment)]:
+            await archive.topic.append(name, [records.added(name, mark, broker_id=archive.settings.node_id, has_aborted=False) for mark in marks])
+        else:
+            await self.remove(name, segments, is_allowed=lambda: self.needless(tier, archive.topic.catalog.of(name), segments) == segments)
+        return True
+
+    async def remove(self, name: RemoteName, segments: Sequence[RemoteSegment], *, is_allowed: Callable[[], bool] = lambda: True) -> None:
         """Delete at most SEGMENTS_PER_STEP segments. No broker chooses them for a read once their objects begin to go. Raises StoreError."""
         archive = self._archive
         remote = archive.topic.catalog.of(name)
         if fresh := [segment for segment in segments if remote.state_of(segment.id) is not SegmentState.DELETE_STARTED]:
             await self._note(name, fresh, SegmentState.DELETE_STARTED)
         await archive.claim.confirm()
-        await archive.delete_segments([key_of(name, segment) for segment in segments])
-        await archive.claim.confirm()  # A drive that is not mounted has no objects either.
-        await self._note(name, segments, SegmentState.DELETE_FINISHED)
+        if is_allowed():
+            await archive.delete_segments([key_of(name, segment) for segment in segments])
+            await archive.claim.confirm()  # A drive that is not mounted has no objects either.
+            await self._note(name, segments, SegmentState.DELETE_FINISHED)
 
     async def forget(self, name: RemoteName, segments: Sequence[RemoteSegment]) -> None:
-        """Take at most SEGMENTS_PER_STEP segments of a lost archive out of the catalog. Raises StoreError."""
+        """Take at most SEGMENTS_PER_STEP segments without usable objects out of the catalog. Raises StoreError."""
         await self._note(name, segments, SegmentState.DELETE_STARTED)
         await self._note(name, segments, SegmentState.DELETE_FINISHED)
 

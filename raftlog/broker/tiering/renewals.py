@@ -15,6 +15,7 @@ from typing import Final
 from raftlog.broker.cluster.controller_channel import ControllerRequests
 from raftlog.broker.cluster.metadata import MetadataFollower
 from raftlog.broker.tiering.archive import Archive
+from raftlog.broker.tiering.checks import lacking, sizes_below
 from raftlog.broker.tiering.claim import WAIT_PERIODS, Refused
 from raftlog.broker.tiering.removals import SEGMENTS_PER_STEP, Removals, some_segments
 from raftlog.broker.tiering.requests import Requests, request_of
@@ -25,7 +26,7 @@ from raftlog.core.metadata.image import MetadataImage
 from raftlog.core.metadata.records import RESOURCE_BROKER
 from raftlog.core.tiering import takes
 from raftlog.core.tiering.envelope import pack
-from raftlog.core.tiering.objects import INDEXES, LOG, MANIFEST, key_of, topic_of
+from raftlog.core.tiering.objects import topic_of
 from raftlog.core.tiering.owners import MISSING, NEW, NOT_FOUND, TAKE, Link, Token, generation_of, has_claimed, link_key, refusal, tokens_of
 from raftlog.core.tiering.takes import Take, take_key
 from raftlog.errors import ApiError, RequestTimedOut, StoreError, error_for
@@ -136,15 +137,20 @@ class Renewals:
             self._requests.ignore(request, "the place is not empty")
         elif found is not None and found.returns_to in tokens:  # All objects are still this cluster's.
             logger.warning("taking the archive back from the restored cluster %s, as %s=%s asks", found.cluster_id, CLAIM_SETTING, TAKE)
-            token = await self._commit(self._generation_after(found), found.number + 1, ())
-            await self._add(token, former_ids=found.former_ids, taken=found.takes, period_ms=0)
+            await self._begin_generation(found)
         elif found is None or found.cluster_id != cluster_id:
             self._requests.ignore(request, "the place has no archive that this cluster may take")
         elif found.token in tokens:
             await self._forget_missing()
+            await self._begin_generation(found)
         else:
             logger.warning("taking the archive from a copy of this cluster, as %s=%s asks", CLAIM_SETTING, TAKE)
             await self._take(found, generation=self._generation_after(found))
+
+    async def _begin_generation(self, owner: Link) -> None:
+        """Try to add the link after `owner`, with which the leaders write all copies again."""
+        token = await self._commit(self._generation_after(owner), owner.number + 1, ())
+        await self._add(token, former_ids=owner.former_ids, taken=owner.takes, period_ms=0)
 
     def _generation_after(self, owner: Link) -> int:
         return max(owner.generation, generation_of(tokens_of(self._metadata.image).keys() - {self._pending})) + 1
@@ -179,26 +185,15 @@ class Renewals:
         """Take the segments that the store lacks out of the catalog, so that leaders upload the records that they still have."""
         archive = self._archive
         known = [(remote.name, list(remote.finished)) for remote in (await archive.topic.sync()).partitions.values()]
-        sizes = {}
-        async for stored in archive.store.list(""):
-            sizes[stored.key] = stored.size_bytes
-            if len(sizes) % SEGMENTS_PER_STEP == 0:
-                await asyncio.sleep(0)
+        sizes = await sizes_below(archive, "")
         if link_key(0) not in sizes:
             raise archive.claim.refused(NOT_FOUND)
         for name, segments in known:
             for start in range(0, len(segments), SEGMENTS_PER_STEP):
-                missing = []
-                for segment in segments[start : start + SEGMENTS_PER_STEP]:
-                    key = key_of(name, segment)
-                    is_listed = sizes.get(key + LOG) == segment.size_bytes and key + INDEXES in sizes and key + MANIFEST in sizes
-                    if not is_listed and not await archive.has_segment(name, segment):
-                        missing.append(segment)
-                if missing:
+                if missing := await lacking(archive, name, segments[start : start + SEGMENTS_PER_STEP], sizes):
                     offsets = missing[0].start_offset, missing[-1].end_offset - 1
                     logger.warning("the archive lacks records of %s between the offsets %d and %d: those on no disk are lost", name, *offsets)
                     await self._removals.forget(name, missing)
-                await asyncio.sleep(0)
 
     async def _add(self, token: Token, *, former_ids: tuple[str, ...], taken: tuple[Token, ...], period_ms: int) -> None:
         """Try to add a link. The next look at the store shows who has won."""

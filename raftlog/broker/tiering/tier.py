@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
 from itertools import takewhile
 
 from raftlog.broker.replication.partition import Partition
 from raftlog.core.replication.leader import LeaderState
 from raftlog.core.tiering.catalog import Catalog
 from raftlog.core.tiering.retention import PARTS_PER_SLICE
-from raftlog.core.tiering.segments import RemoteName, RemotePartition, RemoteSegment, SegmentState
+from raftlog.core.tiering.segments import RemoteName, RemotePartition, RemoteSegment
 from raftlog.core.tiering.status import Stored
 from raftlog.core.tiering.waiting import Waiting
 from raftlog.ids import Offset
@@ -35,8 +34,8 @@ class Tier:
         self.retries: dict[str, tuple[int, int]] = {}  # For each kind of work: its failures in a row, and the monotonic time of the next attempt.
         self.pending: Extract | None = None  # An upload that has started, and is tried again after a failure.
         self.pending_for: LeaderState | None = None
-        self.removing: Sequence[RemoteSegment] = ()  # The last segments whose deletion was asked for.
-        self.removing_for: LeaderState | None = None
+        self.checked: object = None  # The state of the segments that was last compared with the store. See checks.py.
+        self.next_check: tuple[object, int] | None = None  # A later state, and the monotonic time at which it is compared.
         self.counted: tuple[object, Stored, Stored] | None = None  # See status.py.
         self._basis: tuple[object, ...] = ()
 
@@ -44,7 +43,7 @@ class Tier:
         """Return what `copied_end` depends on, besides new segments. A deletion below the local start changes nothing."""
         partition, log = self.partition, self.partition.log
         removal_count = remote.removal_count if max(remote.deleted_ends.values(), default=0) > log.log_start_offset else None
-        return log, partition.rewind_count, remote if remote.finished else None, removal_count
+        return log, partition.rewind_count, remote if remote.finished else None, removal_count, remote.mark_count
 
     async def update(self, catalog: Catalog) -> None:
         """Find the end of the segments that follow each other from the local start on, and that this log has as a whole."""
@@ -63,15 +62,6 @@ class Tier:
         """Return True if the upload that has failed is still the next one."""
         segment = None if self.pending is None or self.pending_for is not leading else self.pending.segment
         return segment is not None and segment.start_offset <= self.copied_end < segment.end_offset
-
-    def doomed(self, remote: RemotePartition) -> list[RemoteSegment]:
-        """Return the segments with records of this log whose deletion may be committed at any moment, even if the request has failed."""
-        return [
-            segment
-            for segment in (self.removing if self.removing_for is self.partition.leading else ())
-            if segment.end_offset > self.partition.log.earliest_offset
-            and remote.state_of(segment.id) in (SegmentState.COPY_STARTED, SegmentState.COPY_FINISHED)
-        ]
 
     def note_time(self, *, now_ms: int) -> None:
         """Note how far the log is at this wall time. Followers do so, too, because they may become the leader."""
@@ -97,14 +87,8 @@ class Tier:
 
     def may_trim(self, catalog: Catalog, *, now_ms: int) -> bool:
         """Return True if the first local segment is complete in the archive, and may be too old or too much. `now_ms` is wall time."""
-        log, remote = self.partition.log, catalog.of(self.name)
-        if (
-            len(log.segments) < 2
-            or log.is_copied
-            or not log.config.remote_storage_enable
-            or self._basis != self._state(remote)
-            or self.doomed(remote)
-        ):
+        log = self.partition.log
+        if len(log.segments) < 2 or log.is_copied or not log.config.remote_storage_enable or self._basis != self._state(catalog.of(self.name)):
             return False
         return log.segments.bases[1] <= min(self.copied_end, log.flusher.recovery_point) and is_beyond_local(log, now_ms=now_ms)
 

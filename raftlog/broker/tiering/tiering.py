@@ -7,8 +7,9 @@ that hangs holds up nothing else.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Generator, Iterable
+from collections.abc import Awaitable, Callable, Collection, Generator
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from raftlog.background import BackgroundTasks
@@ -19,6 +20,7 @@ from raftlog.broker.cluster.metadata import MetadataFollower
 from raftlog.broker.replication.partition import Partition
 from raftlog.broker.replication.replicas import ReplicaManager
 from raftlog.broker.tiering.archive import PARTITIONS_PER_SLICE, QUIET_FAILURES, Archive
+from raftlog.broker.tiering.checks import Incomplete, check, is_check_due, require_all
 from raftlog.broker.tiering.claim import Claim
 from raftlog.broker.tiering.copies import Copies
 from raftlog.broker.tiering.keeper import Keeper
@@ -37,9 +39,6 @@ from raftlog.broker.tiering.unexpected import UnexpectedErrors
 from raftlog.broker.tiering.uploads import Uploads
 from raftlog.config.node import Settings
 from raftlog.core.tiering.catalog import Catalog
-from raftlog.core.tiering.objects import key_of
-from raftlog.core.tiering.owners import RUN_TAKE
-from raftlog.core.tiering.segments import RemoteName, RemoteSegment
 from raftlog.core.tiering.status import Status
 from raftlog.environment import Environment
 from raftlog.errors import CorruptMessage, KafkaStorageError, StorageError, StoreError
@@ -53,6 +52,7 @@ SYNCING: Final = f"reading {REMOTE_METADATA_TOPIC}"
 UPLOADING: Final = "uploading to the archive"
 TRIMMING: Final = "deleting local segments that are in the archive"
 REMOVING: Final = "deleting from the archive"
+CHECKING: Final = "checking the segments in the archive"
 
 
 class Tiering:
@@ -92,7 +92,7 @@ class Tiering:
         self.uploads = Uploads(self.archive, self.files, schemas.wait)
         self.copies = Copies(self.archive, replicas, self._tiers, schemas, self._disk_failed)
         self.progress = ProgressWriter(self.archive, replicas, self.copies)
-        self.removals = Removals(self.archive, replicas)
+        self.removals = Removals(self.archive, replicas, self.copies)
         self.keeper = Keeper(self.archive, self.removals, metadata, controller)
         self._replicas = replicas
         self._metadata = metadata
@@ -222,7 +222,8 @@ class Tiering:
         for kind, is_due, work in (
             (UPLOADING, self.uploads.due_end(tier) is not None, self.uploads.upload_all),
             (TRIMMING, tier.may_trim(catalog, now_ms=clock.trusted_wall_ms()), self._trim),
-            (REMOVING, self.removals.needless(tier, catalog.of(tier.name)) and not self.copies.is_behind(tier), self.removals.remove_needless),
+            (REMOVING, self.removals.needless(tier, catalog.of(tier.name)), self.removals.remove_needless),
+            (CHECKING, is_check_due(self.archive, tier, catalog.of(tier.name)), partial(check, self.archive)),
         ):
             if is_due:
                 self._begin(kind, tier, work)
@@ -232,27 +233,31 @@ class Tiering:
     def _forget_problems(self) -> None:
         """Forget the failures of work that is no longer tried again, as after a change of the leader."""
         problems = self.archive.problems
-        if own := {work for work in problems if work.startswith((UPLOADING, TRIMMING, REMOVING))}:
+        if own := {work for work in problems if work.startswith((UPLOADING, TRIMMING, REMOVING, CHECKING))}:
             for work in own - {work for tier in self._tiers.values() for kind in tier.retries for work in (kind, f"{kind} ({tier.name})")}:
                 del problems[work]
 
     async def _trim(self, tier: Tier) -> None:
         """Delete local segments, but not while the archive is out of reach: it may be lost."""
-        archive = self.archive
+        archive, log = self.archive, tier.partition.log
         await (archive.claim.require_archive() if archive.settings.archive_read_only else archive.claim.confirm())
+        config = log.config  # If it changes after the sync, tiering may have been off, and segments may have been marked.
         await archive.topic.sync()  # If this is a new archive, the catalog must not have the segments of the lost one.
-        checked = None
-        while self._is_hosted(tier.partition) and tier.may_trim(archive.topic.catalog, now_ms=archive.clock.trusted_wall_ms()):
-            if (holders := tier.holders_of_oldest(archive.topic.catalog)) != checked:
-                await self._require_all(tier.name, checked := holders)
-            elif not await tier.partition.log.drop_oldest():
-                return
 
-    async def _require_all(self, name: RemoteName, segments: Iterable[RemoteSegment]) -> None:
-        """The catalog is not enough: the archive may have been replaced by an older or incomplete copy. Raises StoreError."""
-        for segment in segments:
-            if not await self.archive.has_segment(name, segment):
-                raise StoreError(f"the archive lacks objects of {key_of(name, segment)}. Put them back, or {RUN_TAKE} to upload the records again")
+        def may_trim() -> bool:
+            is_same = self._is_hosted(tier.partition) and tier.partition.log is log and log.config is config
+            return is_same and tier.may_trim(archive.topic.catalog, now_ms=archive.clock.trusted_wall_ms())
+
+        def is_archived() -> bool:
+            return may_trim() and tier.holders_of_oldest(archive.topic.catalog) == checked
+
+        checked = None
+        while may_trim():
+            if not is_archived():
+                checked = tier.holders_of_oldest(archive.topic.catalog)
+                await require_all(archive, tier.name, checked)
+            elif not await log.drop_oldest(is_archived=is_archived):
+                return
 
     def _is_hosted(self, partition: Partition) -> bool:
         return self._replicas.partitions_of(partition.topic_id).get(partition.name.partition) is partition
@@ -277,7 +282,7 @@ class Tiering:
             archive.succeeded(f"{kind} ({tier.name})")
         except StoreError as error:
             if failure_count > QUIET_FAILURES:
-                archive.failed(kind, error)
+                archive.failed(f"{kind} ({tier.name})" if isinstance(error, Incomplete) else kind, error)
         except CorruptMessage as error:
             archive.log_damaged(f"{kind} ({tier.name})", error)
         except (StorageError, KafkaStorageError) as error:

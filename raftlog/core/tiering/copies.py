@@ -90,7 +90,7 @@ class Head(Struct, frozen=True, kw_only=True):
 
     def missing(self, listing: Listing) -> Piece | None:
         """Return the first piece that can't be read, because an object is missing or has another size."""
-        return next((one for one in self.pieces if listing.get((one.stamp, LOG)) != one.size_bytes or (one.stamp, MANIFEST) not in listing), None)
+        return next((one for one in self.pieces if listing.get((one.stamp, LOG)) != one.size_bytes or not listing.get((one.stamp, MANIFEST))), None)
 
     def named(self) -> Iterator[Stamp]:
         """Yield the stamps of all objects that must stay as long as this head counts."""

@@ -2,6 +2,9 @@
 
 Segments may overlap, and after an unclean election some have records that the log never had. So a record is looked up by its offset
 and its leader epoch: two records with the same offset and epoch are the same.
+
+A segment is *marked* before it is deleted for a reason that may end. It can still be read, but nothing relies on it any more. Its mark is
+an empty segment with the inverted id, whose upload never finishes. So Kafka can read it, and deletes it in time.
 """
 
 from __future__ import annotations
@@ -13,11 +16,13 @@ from operator import attrgetter
 from typing import Final, NamedTuple
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from raftlog.core.log.epochs import EpochCache
 from raftlog.ids import NO_LEADER_EPOCH, LeaderEpoch, Offset, TopicId, TopicName
 
 _START: Final = attrgetter("start_offset")
+_INVERTED: Final = bytes(range(255, -1, -1))
 
 
 class SegmentState(enum.IntEnum):
@@ -51,6 +56,18 @@ class RemoteSegment(Struct, frozen=True, array_like=True, gc=False):
     started_ms: int  # The wall time at which its upload began.
     epochs: tuple[tuple[LeaderEpoch, Offset], ...]  # Each leader epoch with its first offset in this segment.
 
+    @property
+    def is_mark(self) -> bool:
+        return self.size_bytes == 0
+
+    @property
+    def twin_id(self) -> bytes:
+        """The id of a segment's mark, or of a mark's segment."""
+        return self.id.translate(_INVERTED)
+
+    def mark(self) -> RemoteSegment:
+        return replace(self, id=self.twin_id, size_bytes=0)
+
     def epoch_at(self, offset: Offset) -> LeaderEpoch:
         return next((epoch for epoch, start_offset in reversed(self.epochs) if start_offset <= offset), NO_LEADER_EPOCH)
 
@@ -76,7 +93,7 @@ class Part(NamedTuple):
 class RemotePartition:
     """The remote segments of one partition. Only `add` and `update` change them."""
 
-    __slots__ = ("_end_offset_max", "_finished_by_id", "_offsets_max", "deleted_ends", "finished", "name", "removal_count", "unfinished")
+    __slots__ = ("_finished_by_id", "_offsets_max", "deleted_ends", "end_offset_max", "finished", "mark_count", "name", "removal_count", "unfinished")
 
     def __init__(self, name: RemoteName) -> None:
         self.name = name
@@ -84,9 +101,10 @@ class RemotePartition:
         self.unfinished: dict[bytes, tuple[RemoteSegment, SegmentState]] = {}  # Their copy or their deletion has started.
         self.deleted_ends: dict[LeaderEpoch, Offset] = {}  # Where the finished segments ended that were deleted, by their last epoch.
         self.removal_count = 0  # Grows when a segment leaves `finished`.
+        self.mark_count = 0  # Grows when a segment is marked.
+        self.end_offset_max: Offset = 0  # No finished segment has ended later.
         self._finished_by_id: dict[bytes, RemoteSegment] = {}
         self._offsets_max = 0  # No segment has had more offsets.
-        self._end_offset_max: Offset = 0  # No segment has ended later.
 
     def add(self, segment: RemoteSegment, state: SegmentState = SegmentState.COPY_STARTED) -> None:
         """Add a segment, unless it is known."""
@@ -94,16 +112,27 @@ class RemotePartition:
             return
         if state is not SegmentState.COPY_FINISHED:
             self.unfinished[segment.id] = (segment, state)
+            self.mark_count += segment.is_mark
             return
         self._finished_by_id[segment.id] = segment
         self._offsets_max = max(self._offsets_max, segment.end_offset - segment.start_offset)
-        self._end_offset_max = max(self._end_offset_max, segment.end_offset)
+        self.end_offset_max = max(self.end_offset_max, segment.end_offset)
         insort(self.finished, segment, key=_START)
 
     def state_of(self, segment_id: bytes) -> SegmentState | None:
         if segment_id in self._finished_by_id:
             return SegmentState.COPY_FINISHED
         return self.unfinished[segment_id][1] if segment_id in self.unfinished else None
+
+    def is_marked(self, segment: RemoteSegment) -> bool:
+        return bool(self.unfinished) and segment.twin_id in self.unfinished
+
+    def doubtful(self) -> Iterator[RemoteSegment]:
+        """Yield the segments that nothing relies on: the unfinished ones, among them the marks, and the finished ones that are marked."""
+        for segment, _ in self.unfinished.values():
+            yield segment
+            if segment.twin_id in self._finished_by_id:
+                yield self._finished_by_id[segment.twin_id]
 
     def update(self, segment_id: bytes, state: SegmentState) -> None:
         """Move a segment to its next state. As in Kafka, a step back and a deletion that never started are ignored."""
@@ -134,13 +163,14 @@ class RemotePartition:
     def part_at(self, offset: Offset, epochs: EpochCache, *, end_offset: Offset, is_whole: bool = False) -> Part | None:
         """Return a segment that has the record of a log at `offset`, or None. The log is known up to `end_offset`.
 
-        With `is_whole`, all of the segment's later records must be in that log, too. Only such a segment lets a follower begin after it.
+        With `is_whole`, all of the segment's later records must be in that log, too, and it must not be marked. Only such a segment
+        may stand in for local records.
         """
-        if offset >= min(self._end_offset_max, end_offset):  # Each look at a partition ends so. After a long segment, a search would see many.
+        if offset >= min(self.end_offset_max, end_offset):  # Each look at a partition ends so. After a long segment, a search would see many.
             return None
         for segment in self.reaching(offset):
             agreed_end = min(segment.agreed_end(epochs, offset), end_offset) if segment.end_offset > offset else offset
-            if agreed_end > offset and (agreed_end == segment.end_offset or not is_whole):
+            if agreed_end > offset and (not is_whole or (agreed_end == segment.end_offset and not self.is_marked(segment))):
                 return Part(segment, offset, agreed_end)
         return None
 
@@ -149,6 +179,11 @@ class RemotePartition:
         while (part := self.part_at(offset, epochs, end_offset=end_offset, is_whole=is_whole)) is not None:
             yield part
             offset = part.end_offset
+
+    def has_range(self, epochs: EpochCache, *, start_offset: Offset, end_offset: Offset, high_watermark: Offset) -> bool:
+        """Return True if whole segments have all records of a log in this range, which may be empty."""
+        parts = self.parts_from(start_offset, epochs, end_offset=high_watermark, is_whole=True)
+        return end_offset <= start_offset or any(part.end_offset >= end_offset for part in parts)
 
     def next_start(self, offset: Offset) -> Offset | None:
         """Return where the first finished segment after `offset` begins, or None."""

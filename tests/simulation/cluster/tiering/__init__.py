@@ -6,5 +6,6 @@ watch.py     the checkers of the two tiers
 backup.py    what a restore would make of the store, and its checker
 stored.py    reads batches, objects and `__remote_log_metadata` without raftlog's code
 scenes.py    a cluster that a test leads step by step
+switching.py such a cluster whose topic is switched between its modes at random
 mutants.py   planted bugs
 """

@@ -83,8 +83,8 @@ def follower_without_epochs() -> Any:
 
 @mutant("the objects of unfinished uploads are never deleted", needs_tiering=True)
 def unfinished_uploads_stay() -> Any:
-    def wrong(right: Any, self: Removals, tier: Any, remote: RemotePartition) -> Any:
-        return [segment for segment in right(self, tier, remote) if remote.state_of(segment.id) is not SegmentState.COPY_STARTED]
+    def wrong(right: Any, self: Removals, tier: Any, remote: RemotePartition, *among: Any) -> Any:
+        return [segment for segment in right(self, tier, remote, *among) if remote.state_of(segment.id) is not SegmentState.COPY_STARTED]
 
     return around(Removals, "needless", wrong)
 

@@ -1,0 +1,153 @@
+"""Nothing is deleted that is still needed, whatever changes during a deletion. Under the virtual clock."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+from unittest import mock
+
+import pytest
+
+from raftlog.broker.tiering.checks import CHECK_INTERVALS
+from raftlog.core.tiering.copies import COPIES, HEAD
+from raftlog.core.tiering.records import SegmentUpdated
+from raftlog.core.tiering.segments import SegmentState
+from raftlog.errors import StoreError
+from raftlog.testing.simulation.memory_store import StoreFault
+from tests.seeds import seeds
+from tests.simulation.cluster.tiering.scenes import TOPIC, Scene, on_stage
+from tests.simulation.cluster.tiering.switching import Switching
+from tests.simulation.test_archive_histories import PLAIN, SETTLED_S, backup_of, records_of, take
+from tests.simulation.test_archived_copies import GRACE_S, INTERVAL_S, keys, newest, until_copied
+
+OFF = {"remote_storage_enable": "false", "remote_log_delete_on_disable": "true"}
+ON = {"remote_storage_enable": "true", "local_retention_bytes": 0}
+
+
+async def archived(scene: Scene, *replicas: int) -> None:
+    """Make a tiered topic whose records are in the archive, and on all disks."""
+    await scene.create(*replicas, local_retention_bytes=-2)
+    await scene.write(9)
+    await scene.until_uploaded()
+
+
+def hold_copies(scene: Scene) -> None:
+    scene.store.set_fault(StoreFault.HANGS, only=lambda method, key: method == "put" and key.startswith(COPIES + TOPIC))
+
+
+@on_stage()
+async def test_a_removal_under_way_waits_for_the_copy_when_tiering_is_switched_off(scene: Scene) -> None:
+    await archived(scene)
+    scene.store.set_fault(StoreFault.HANGS, only=lambda method, key: key.startswith(TOPIC if method == "delete" else COPIES + TOPIC))
+    await scene.delete_records(3)
+    await asyncio.sleep(1)
+    await scene.configure(**OFF)
+    hold_copies(scene)
+    await asyncio.sleep(SETTLED_S)
+    assert records_of(await backup_of(scene)) == scene.written[3:]
+
+
+@pytest.mark.parametrize("is_committed", [True, False])
+@pytest.mark.parametrize("failing", ["mark", "deletion"])
+@on_stage(3)
+async def test_tiering_is_switched_on_again_while_a_record_of_the_deletion_is_uncertain(scene: Scene, failing: str, is_committed: bool) -> None:
+    await archived(scene, 2, 3)
+    topic, failed = scene.tiering().archive.topic, []
+    append = topic.append
+
+    async def fail(name: Any, news: Any) -> Any:
+        if failing == "mark" or failed or (isinstance(news[0], SegmentUpdated) and news[0].state == SegmentState.DELETE_STARTED):
+            failed.append((name, news))
+            raise StoreError("no answer")
+        return await append(name, news)
+
+    with mock.patch.object(topic, "append", fail):
+        await scene.configure(**OFF)
+        await scene.until(lambda: failed)
+        await scene.configure(**ON)
+        await asyncio.sleep(SETTLED_S)
+        scene.store.set_fault(StoreFault.DOWN, only=lambda method, key: method == "put" and key.startswith(TOPIC))
+    if is_committed:
+        await append(*failed[0])
+    await asyncio.sleep(1)
+    await scene.move_to(3, 2)
+    await asyncio.sleep(1)
+    scene.store.set_fault(None)
+    await scene.until_remote()
+    await asyncio.sleep(1)
+    assert await scene.read() == records_of(await backup_of(scene)) == scene.written
+    assert len(scene.segments()) == 3
+
+
+@on_stage()
+async def test_segments_stay_until_a_copy_that_has_vanished_is_written_again(scene: Scene) -> None:
+    await archived(scene)
+    await scene.configure(remote_log_copy_disable="true")
+    await until_copied(scene)
+    await asyncio.sleep(1)
+    for key in keys(scene, HEAD):
+        del scene.store.objects[key]
+    await scene.configure(**OFF)
+    await scene.until(lambda: not scene.segments())
+    assert records_of(await backup_of(scene)) == scene.written
+
+
+@pytest.mark.parametrize("suffix", [".indexes", ".rsm-manifest", ".log"])
+@on_stage()
+async def test_a_segment_stays_on_the_disk_if_one_of_its_objects_is_cut_off(scene: Scene, suffix: str) -> None:
+    await archived(scene)
+    key = scene.keys(suffix)[1]
+    scene.store.objects[key] = scene.store.objects[key][:-1]
+    await scene.configure(**ON)
+    await scene.until(lambda: any("lacks objects" in each for each in scene.tiering().archive.problems.values()))
+    assert scene.log().log_start_offset == 3
+    await take(scene)
+    await scene.until_remote()
+    assert await scene.read() == records_of(await backup_of(scene)) == scene.written
+
+
+@on_stage()
+async def test_segments_that_the_store_has_lost_in_silence_are_a_problem(scene: Scene) -> None:
+    await archived(scene)
+    lost, problems = scene.keys("")[-3:], scene.tiering().archive.problems
+    for key in lost:
+        del scene.store.objects[key]
+    await asyncio.sleep(CHECK_INTERVALS * INTERVAL_S)
+    await scene.until(lambda: any(lost[0].rpartition(".")[0] in each for each in problems.values()))
+    await take(scene)
+    assert not problems and records_of(await backup_of(scene)) == scene.written
+
+
+@on_stage()
+async def test_take_repairs_a_copy_in_the_own_archive(scene: Scene) -> None:
+    await scene.create(**PLAIN)
+    await scene.write(4)
+    await asyncio.sleep(2 * GRACE_S)
+    del scene.store.objects[keys(scene, ".log")[0]]
+    await take(scene)
+    assert records_of(await backup_of(scene)) == scene.written
+
+
+@on_stage(3)
+async def test_a_new_leader_with_a_lower_high_watermark_writes_no_shorter_head(scene: Scene) -> None:
+    await archived(scene, 2, 3)
+    await scene.log(2).sync_later()
+    assert await scene.log(2).drop_oldest()
+    await scene.configure(remote_log_copy_disable="true", min_insync_replicas=2)
+    await scene.write(3)
+    await scene.cluster.stop(3)  # It has the last batch, but has not heard that it is committed.
+    await until_copied(scene)
+    await scene.cluster.kill(2)
+    await scene.start(3)
+    await asyncio.sleep(2 * GRACE_S)
+    assert scene.leader() == 3 and newest(scene).end_offset == 12
+
+
+@pytest.mark.parametrize("seed", seeds(200, short=1, long=8))
+@on_stage(3)
+async def test_no_record_is_lost_while_tiering_is_switched_at_random(scene: Scene, seed: int) -> None:
+    switching = Switching(scene, seed)
+    try:
+        await switching.run()
+    except AssertionError as error:
+        raise AssertionError(f"seed {seed} at {scene.cluster.loop.time():.1f} s: {error}, after {switching.story}") from error
