@@ -92,7 +92,8 @@ class ArchivedLogs:
 
     async def end_after(self, partition: Partition, offset: Offset, *, is_in_leader: Callable[[LeaderEpoch, Offset], Awaitable[bool]]) -> RemoteEnd:
         name, problem = remote_name(partition), f"no segment in the archive reaches offset {offset} of the leader's log"
-        for segment in sorted((await self._archive.topic.sync()).of(name).reaching(offset), key=lambda segment: segment.end_offset):
+        remote = (await self._archive.topic.sync()).of(name)
+        for segment in sorted(remote.reaching(offset), key=lambda segment: (remote.is_marked(segment), segment.end_offset)):
             if await is_in_leader(segment.epoch_at(segment.end_offset), segment.end_offset):
                 source = Source.of(name, segment)
                 try:
