@@ -116,7 +116,7 @@ class Clients:
             self._note("end", value=value)
 
     def administer(self) -> None:
-        with Admin(self._servers) as admin:
+        with Admin(self._servers, timeout_s=TIMEOUT_S) as admin:
             for number in self._turns(0.3):
                 self._schema_id = register(self._registry_url, f"subject{number}")
                 self._note("schema", subject=f"subject{number}", id=self._schema_id)

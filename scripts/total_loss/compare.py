@@ -122,7 +122,7 @@ class Comparison:
             yield f"the schema id {new_id} may be used twice"
 
     def _check_acls(self) -> Iterator[str]:
-        with Admin(self._servers) as admin:
+        with Admin(self._servers, timeout_s=TIMEOUT_S) as admin:
             found = {acl.user for acl in admin.list_acls(topics=EVENTS)}
         self.counts["ACLs restored"] = len(found)
         safe = {event["user"] for event in self._events["acl"] if event["ms"] < self._safe_ms}

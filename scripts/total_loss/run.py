@@ -126,7 +126,7 @@ class Run:
         self.archive.mkdir()
         with ExitStack() as stack:
             up = stack.enter_context(self._cluster("old", f"--nodes={options.nodes}", f"--base-port={self.port}", f"--archive={self.archive}"))
-            with Admin(self.servers) as admin:
+            with Admin(self.servers, timeout_s=TIMEOUT_S) as admin:
                 for topic, configs in {**TOPICS, HELD: {}}.items():
                     admin.create_topic(topic, partitions=PARTITION_COUNT, configs=configs)
             config = {"transactional.id": HELD, "transaction.timeout.ms": 900_000, "reconnect.backoff.max.ms": 300, "log_level": 0}

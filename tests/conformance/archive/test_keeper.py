@@ -78,7 +78,7 @@ def archived(cluster: Cluster, end_offset: int, topic: str = "orders") -> None:
 
 
 def set_for_all(cluster: Cluster, name: str, value: str) -> None:
-    with Admin(cluster.bootstrap_servers) as admin:
+    with Admin(cluster.bootstrap_servers, timeout_s=WAIT_S) as admin:
         admin.alter_configs("broker", "default", configs={name: value})
 
 
@@ -88,7 +88,7 @@ def files(place: Path, pattern: str = "**/*") -> set[Path]:
 
 
 def test_the_state_follows_the_cluster_and_few_are_kept(place: Path) -> None:
-    with cluster_for(place) as cluster, Admin(cluster.bootstrap_servers) as admin:
+    with cluster_for(place) as cluster, Admin(cluster.bootstrap_servers, timeout_s=WAIT_S) as admin:
         cluster.create_topic("orders")
         admin.add_partitions("orders", total=3)
         eventually(lambda: state(place).partition(("orders", 2)))
@@ -126,7 +126,7 @@ def test_of_two_new_clusters_one_gets_the_archive(place: Path) -> None:
 
 
 def test_after_a_takeover_the_old_cluster_serves_but_leaves_the_archive_alone(place: Path) -> None:
-    with cluster_for(place) as cluster, Admin(cluster.bootstrap_servers) as admin:
+    with cluster_for(place) as cluster, Admin(cluster.bootstrap_servers, timeout_s=WAIT_S) as admin:
         cluster.create_topic("orders", config={**TIERED, "local.retention.bytes": 1})
         produce(cluster)
         archived(cluster, 60)
@@ -198,7 +198,7 @@ def test_an_empty_mount_point_is_an_outage_until_the_operator_begins_a_new_archi
 
 
 def test_a_deleted_topic_stays_for_its_time(place: Path) -> None:
-    with cluster_for(place) as cluster, Admin(cluster.bootstrap_servers) as admin:
+    with cluster_for(place) as cluster, Admin(cluster.bootstrap_servers, timeout_s=WAIT_S) as admin:
         for name, config in (("orders", TIERED), ("kept", TIERED), ("prices", {"remote.storage.enable": "false"})):
             cluster.create_topic(name, config=config)
         for name in ("orders", "kept"):
@@ -222,7 +222,7 @@ def test_a_deleted_topic_stays_for_its_time(place: Path) -> None:
 
 
 def test_the_segments_of_a_deleted_topic_without_a_note_do_not_stay_for_ever(place: Path) -> None:
-    with cluster_for(place) as cluster, Admin(cluster.bootstrap_servers) as admin:
+    with cluster_for(place) as cluster, Admin(cluster.bootstrap_servers, timeout_s=WAIT_S) as admin:
         cluster.create_topic("orders", config=TIERED)
         produce(cluster)
         archived(cluster, 60)

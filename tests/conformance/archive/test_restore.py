@@ -479,7 +479,7 @@ def test_segments_are_followed_by_the_copy_if_uploads_were_switched_off(tmp_path
     """The cluster has no eligible leader replicas, so its partitions get their first leaders in another way."""
     (archive := tmp_path / "archive").mkdir()
     with Cluster(2, {"archive.url": str(archive), **QUICK}) as cluster, Admin(cluster.bootstrap_servers, timeout_s=WAIT_S) as admin:
-        run_here("-b", cluster.bootstrap_servers, "cluster", "features", "downgrade", "-f", "eligible.leader.replicas.version=0")
+        run_here("-b", cluster.bootstrap_servers, "--timeout", "60", "cluster", "features", "downgrade", "-f", "eligible.leader.replicas.version=0")
         cluster.create_topic("orders", config=TIERED | {"min.insync.replicas": 1})
         send(cluster.bootstrap_servers, "orders", VALUES[:250])
         wait_for_archive(archive, {"orders-0": (0, 250)})

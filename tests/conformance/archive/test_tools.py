@@ -29,7 +29,7 @@ from raftlog.slices import at_once
 from raftlog.testing import Cluster
 from tests.conformance.archive.test_keeper import files
 from tests.in_process import run_here
-from tests.waiting import eventually
+from tests.waiting import WAIT_S, eventually
 
 COUNT = 12
 VALUES = [b"%04d" % number * 250 for number in range(COUNT)]
@@ -124,7 +124,7 @@ def findings_until(cluster: Cluster, *parts: str) -> str:
         text = "\n".join([*found.notes, *(each.text for each in found if each.check == "archive"), "end"])
         return text if all(part in text for part in parts) else ""
 
-    with Admin(cluster.bootstrap_servers) as admin:
+    with Admin(cluster.bootstrap_servers, timeout_s=WAIT_S) as admin:
         return eventually(texts, f"the doctor to say {parts}")
 
 
