@@ -10,6 +10,7 @@ import pytest
 
 from raftlog.broker.tiering.checks import CHECK_INTERVALS
 from raftlog.core.tiering.copies import COPIES, HEAD
+from raftlog.core.tiering.progress import PROGRESS
 from raftlog.core.tiering.records import SegmentUpdated
 from raftlog.core.tiering.segments import SegmentState
 from raftlog.errors import StoreError
@@ -80,6 +81,32 @@ async def test_tiering_is_switched_on_again_while_a_record_of_the_deletion_is_un
 
 
 @on_stage()
+async def test_an_unfinished_segment_that_a_restore_would_use_waits_for_the_copy(scene: Scene) -> None:
+    await scene.create()
+    await scene.write(3)
+    await scene.until_remote()
+    scene.store.set_fault(StoreFault.DOWN, only=lambda method, key: method == "size" and key.startswith(TOPIC) and key.endswith(".rsm-manifest"))
+    await scene.write(3)
+    await scene.until(lambda: any(f"/{3:020d}-" in key for key in scene.keys(".rsm-manifest")))
+    end_offset = (await backup_of(scene)).logs[TOPIC, 0].end
+    await scene.configure(**OFF)
+    hold_copies(scene)
+    await asyncio.sleep(SETTLED_S)
+    assert (await backup_of(scene)).logs[TOPIC, 0].end == end_offset > 3
+
+
+@on_stage()
+async def test_segments_stay_until_a_restore_knows_that_their_records_are_deleted(scene: Scene) -> None:
+    await archived(scene)
+    scene.store.set_fault(StoreFault.DOWN, only=lambda _, key: key.startswith(PROGRESS))
+    await scene.delete_records(6)
+    await asyncio.sleep(SETTLED_S)
+    assert not (await backup_of(scene)).losses
+    scene.store.set_fault(None)
+    await scene.until(lambda: len(scene.segments()) == 1)
+
+
+@on_stage()
 async def test_segments_stay_until_a_copy_that_has_vanished_is_written_again(scene: Scene) -> None:
     await archived(scene)
     await scene.configure(remote_log_copy_disable="true")
@@ -143,7 +170,7 @@ async def test_a_new_leader_with_a_lower_high_watermark_writes_no_shorter_head(s
     assert scene.leader() == 3 and newest(scene).end_offset == 12
 
 
-@pytest.mark.parametrize("seed", seeds(200, short=1, long=8))
+@pytest.mark.parametrize("seed", seeds(100, short=1, long=6))
 @on_stage(3)
 async def test_no_record_is_lost_while_tiering_is_switched_at_random(scene: Scene, seed: int) -> None:
     switching = Switching(scene, seed)

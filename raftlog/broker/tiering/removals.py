@@ -80,9 +80,10 @@ class Removals:
         if copy is None or not copy.led.is_sure or self._archive.settings.archive_read_only:
             return []
         led, is_on = copy.led, log.config.remote_storage_enable
-        is_copied = led.reported_start >= log.earliest_offset and copy.reaches(min(remote.end_offset_max, log.log_end_offset))
-        if not is_on and led.mode is Mode.COPIED and not is_copied:
-            return []  # A restore uses all segments until it knows the new start, and the copy has caught up.
+        if not is_on and led.mode is Mode.COPIED:  # A restore uses the segments, even unfinished ones, until the copy has caught up.
+            end_offset = max([remote.end_offset_max, *(segment.end_offset for segment, _ in remote.unfinished.values())])
+            if led.reported_start < log.earliest_offset or not copy.reaches(min(end_offset, log.log_end_offset)):
+                return []
         is_off = not is_on and log.config.remote_log_delete_on_disable
 
         def is_needless(segment: RemoteSegment) -> bool:

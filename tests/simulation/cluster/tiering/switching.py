@@ -26,6 +26,7 @@ from tests.simulation.cluster.tiering.scenes import BATCH_BYTES, TOPIC, Scene
 
 STEP_COUNT: Final = 16
 SETTLED_S: Final = 15
+REPORTED_S: Final = 0.5  # A restore knows a new start within this time.
 REPLICAS: Final = (2, 3)  # Node 1 is the controller, and is never killed.
 TIERED: Final = {"remote_storage_enable": "true", "remote_log_copy_disable": "false"}
 MODES: Final = {
@@ -48,7 +49,9 @@ class Switching:
         self._failure_chance = self._random.choice((0, 0.3, 0.6))
         self._late: list[asyncio.Task[None]] = []
         self._context = contextvars.copy_context()  # That of the test, whose tasks no kill ends.
+        self._failed = asyncio.Event()
         self._is_off = False
+        self._off_s = 0.0  # When tiering was last switched off.
         self._local_starts = dict.fromkeys(REPLICAS, 0)
         self._start_max = 0  # The operator has given up the records below it.
         self._restored_end = 0
@@ -89,15 +92,14 @@ class Switching:
         scene, leader = self._scene, self._scene.leader()
         self.story.append(f"{scene.cluster.loop.time():.1f} {step}")
         if step in MODES:
-            self._is_off |= step == "off"
+            if step == "off":
+                self._is_off, self._off_s = True, scene.cluster.loop.time()
             await scene.configure(**MODES[step])
             await scene.until(lambda: all(scene.log(each).config == scene.log().config for each in REPLICAS))
             self._check_starts()
             self._is_off = not scene.log().config.remote_storage_enable
         elif step == "flip":
-            await self._step("off")
-            await asyncio.sleep(self._random.uniform(0, 4))
-            await self._step("trim")
+            await self._flip()
         elif step == "delete":
             self._start_max = min(self._start_max + self._random.randrange(5), len(scene.written))
             await scene.delete_records(self._start_max)
@@ -115,6 +117,20 @@ class Switching:
             prefix = self._random.choice((TOPIC, COPIES + TOPIC))
             scene.store.set_fault(self._random.choice(STORE_FAULTS), chance=0.2, only=lambda _, key: key.startswith(prefix))
 
+    async def _flip(self) -> None:
+        """Switch tiering off, and on again when an append has just failed. Then the leader may change while no upload works."""
+        await self._step("off")
+        self._failed.clear()
+        with contextlib.suppress(TimeoutError):
+            await asyncio.wait_for(self._failed.wait(), self._random.uniform(0, 5))
+        await self._step("trim")
+        if self._random.random() < 0.5:
+            self._scene.store.set_fault(StoreFault.DOWN, only=lambda method, key: method == "put" and key.startswith(TOPIC))
+            await asyncio.sleep(3)
+            await self._step("elect")
+            await asyncio.sleep(1)
+            self._scene.store.set_fault(None)
+
     async def _append(self, right: Any, topic: MetadataTopic, *arguments: Any) -> Any:
         """A request that fails is committed at once, later, or never. Node 1 sends the late ones, so that they outlive their broker."""
 
@@ -127,6 +143,7 @@ class Switching:
             return await right(topic, *arguments)
         if (delay_s := self._random.choice((None, 0, 2, 6))) is not None:
             self._late.append(self._scene.cluster.loop.create_task(send(delay_s), context=self._context.copy()))
+        self._failed.set()
         raise StoreError("the append has failed")
 
     # --- The checks ---
@@ -161,7 +178,8 @@ class Switching:
         self._check_starts()
         log, written = backup.logs[TOPIC, 0], dict(scene.written)
         records = {record.offset: record.value for batch in log.batches for record in seen_in(batch.content)[0]}
-        assert not backup.losses, backup.losses
+        is_unreported = scene.cluster.loop.time() < self._off_s + REPORTED_S  # A gap in the segments then counts, although the copy has all.
+        assert not backup.losses or is_unreported, backup.losses
         assert log.start <= self._start_max and self._restored_end <= max(log.end, self._start_max), f"a restore gives only {log[:2]}"
         assert list(records) == list(range(log.start, log.end)) and all(written.get(offset, value) == value for offset, value in records.items())
         self._restored_end = max(self._restored_end, log.end)
