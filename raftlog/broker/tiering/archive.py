@@ -46,7 +46,7 @@ class Archive:
         self.problems: dict[str, str] = {}
         self.is_leaving = False  # This broker's stop has begun. Others may stop, too, so failures are no errors.
         self.is_stopping = False  # Records do not wait for the interval any more.
-        self.pause = Pace(self.clock, lambda: self.is_stopping).pause
+        self.pace = Pace(self.clock, lambda: self.is_stopping)
         self._refused: set[str] = set()
         self._copy_throttle = Throttle(settings.remote_log_manager_copy_max_bytes_per_second, now_ms=self.clock.monotonic_ms())
         self._fetch_throttle = Throttle(settings.remote_log_manager_fetch_max_bytes_per_second, now_ms=self.clock.monotonic_ms())

@@ -171,7 +171,8 @@ class Copies:
             turns = self._transaction_turns if copy.is_urgent and copy.led.name.topic == TRANSACTION_STATE_TOPIC else self._small
         async with turns:
             try:
-                return copy.led.is_current and await copy.step(may_be_large=turns is self._large or turns is self._schema_turns)
+                with self._archive.pace.uploading():
+                    return copy.led.is_current and await copy.step(may_be_large=turns is self._large or turns is self._schema_turns)
             except StoreError:
                 await asyncio.sleep(min(FAILED_TURN_MS, self._archive.look_ms) / 1000)
                 raise

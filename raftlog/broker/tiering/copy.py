@@ -312,7 +312,7 @@ class Copy:
             if not led.has_schemas and led.name.topic not in INTERNAL_TOPICS:
                 await self._schemas.wait()
             await self._archive.put_segment(
-                copy_key(led.name, stamp), led.name, found, content_of(log, found, is_valid=is_valid, pause=self._archive.pause)
+                copy_key(led.name, stamp), led.name, found, content_of(log, found, is_valid=is_valid, pause=self._archive.pace.pause)
             )
             draft.pieces.append(Piece(stamp, found.segment.start_offset, found.segment.end_offset, found.segment.size_bytes))
         draft.end_offset, draft.needed_end, draft.purge_count, draft.next = end_offset, needed_end, purge_count, None
@@ -343,7 +343,7 @@ class Copy:
             segment_id=archive.random.randbytes(16),
             now_ms=archive.clock.wall_ms(),
             is_valid=is_valid,
-            pause=archive.pause,
+            pause=archive.pace.pause,
             size_bytes_max=size_bytes_max,
         )
         is_cut = found is not None and found.segment.size_bytes >= size_bytes_max and found.segment.end_offset < target

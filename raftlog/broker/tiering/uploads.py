@@ -64,9 +64,10 @@ class Uploads:
         with suppress(RangeChanged):
             while True:
                 async with self._turns:  # Other partitions get their turn between two ranges.
-                    await tier.update(await self._archive.topic.sync())
-                    if self.due_end(tier) is None or not await self._upload(tier):
-                        return
+                    with self._archive.pace.uploading():
+                        await tier.update(await self._archive.topic.sync())
+                        if self.due_end(tier) is None or not await self._upload(tier):
+                            return
 
     async def _upload(self, tier: Tier) -> bool:
         """Upload the next range. Return False if there is nothing to upload."""
@@ -91,7 +92,9 @@ class Uploads:
             await archive.topic.append(tier.name, [records.added(tier.name, segment, broker_id=node_id, has_aborted=len(found.indexes.aborted) > 0)])
         known = archive.topic.catalog
         try:
-            await archive.put_segment(key_of(tier.name, segment), tier.name, found, content_of(log, found, is_valid=is_valid, pause=archive.pause))
+            await archive.put_segment(
+                key_of(tier.name, segment), tier.name, found, content_of(log, found, is_valid=is_valid, pause=archive.pace.pause)
+            )
         except RangeChanged:
             tier.pending = None
             raise
@@ -119,7 +122,7 @@ class Uploads:
                 segment_id=archive.random.randbytes(16),
                 now_ms=archive.clock.wall_ms(),
                 is_valid=is_valid,
-                pause=archive.pause,
+                pause=archive.pace.pause,
             )
             bases, stable_offset = log.segments.bases, tier.partition.last_stable_offset
             if found is not None or end_offset >= stable_offset:

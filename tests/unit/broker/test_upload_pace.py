@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import asyncio
 
-from raftlog.broker.tiering.pace import BEHIND_MS, BREAK_MS, Pace
+import pytest
+
+from raftlog.broker.tiering.pace import BEHIND_MS, SHARE_MS_MAX, SLICES_PER_MS, Pace
 from raftlog.testing.simulation.virtual_time import VirtualClock, run
 
 
 async def duration_ms(pace: Pace, slice_count: int, *, upload_count: int = 1) -> int:
     async def upload() -> None:
-        for _ in range(slice_count):
-            await pace.pause()
+        with pace.uploading():
+            for _ in range(slice_count):
+                await pace.pause()
 
     clock = VirtualClock(asyncio.get_running_loop())
     began_ms = clock.monotonic_ms()
@@ -34,19 +37,36 @@ def test_uploads_rest_together_until_they_are_behind_or_urgent() -> None:
     run(main())
 
 
-def test_an_overloaded_loop_is_no_break() -> None:
-    class SlowClock(VirtualClock):
+def test_waiting_for_the_store_is_no_break() -> None:
+    async def main() -> None:
+        pace = Pace(VirtualClock(asyncio.get_running_loop()), lambda: False)
+        with pace.uploading():
+            await asyncio.sleep(2 * BEHIND_MS / 1000)
+        assert await duration_ms(pace, 100) == 0
+
+    run(main())
+
+
+@pytest.mark.parametrize("turn_ms", [0, 2, 50])
+def test_uploads_that_are_behind_get_as_much_time_as_the_clients(turn_ms: int) -> None:
+    class BusyClock(VirtualClock):
         turn_count = 0
 
         def monotonic_ms(self) -> int:
-            return self.turn_count * 2 * BREAK_MS
+            return self.turn_count * turn_ms
 
     async def main() -> None:
-        clock = SlowClock(asyncio.get_running_loop())
-        pace = Pace(clock, lambda: False)
-        for _ in range(BEHIND_MS // BREAK_MS):
-            asyncio.get_running_loop().call_soon(setattr, clock, "turn_count", clock.turn_count + 1)
+        clock = BusyClock(asyncio.get_running_loop())
+
+        async def serve() -> None:
+            while True:
+                clock.turn_count += 1
+                await asyncio.sleep(0)
+
+        clients, pace = asyncio.create_task(serve()), Pace(clock, lambda: True)
+        for _ in range(100 * (1 + SLICES_PER_MS * min(turn_ms, SHARE_MS_MAX))):
             await pace.pause()
-        assert await duration_ms(pace, 100) == 0
+        clients.cancel()
+        assert clock.turn_count == 100
 
     run(main())
