@@ -40,10 +40,7 @@ def with_default(image: MetadataImage, settings: Settings, name: TopicName, conf
 
 def staying_tiered(present: Mapping[str, str], changes: dict[str, str | None]) -> dict[str, str | None]:
     """Return the changes of an AlterConfigs, which replaces all configs. Its sender may not know that the topic was tiered by default."""
-    given = {name: value for name, value in changes.items() if value is not None}
-    if _is_on(present) and ENABLE not in given and not _is_on(given, "remote.log.delete.on.disable"):
-        return {**changes, ENABLE: present[ENABLE]}
-    return changes
+    return {**changes, ENABLE: present[ENABLE]} if _is_on(present) and changes.get(ENABLE) is None else changes
 
 
 def check_configs(image: MetadataImage, settings: Settings, name: TopicName, *, before: Mapping[str, str], after: Mapping[str, str]) -> None:

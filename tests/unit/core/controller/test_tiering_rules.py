@@ -23,6 +23,7 @@ from raftlog.slices import at_once
 
 NODE = {"node.id": "1", "controller.quorum.voters": "1@h:1", "listeners": "PLAINTEXT://h:3,CONTROLLER://h:1"}
 SETTINGS = load(overrides={**NODE, "archive.exclude.topics": "tmp-*"})
+DELETING = {"remote.log.delete.on.disable": "true"}
 TIERED = {"remote.storage.enable": "true"}
 BOTH = (ARCHIVE_FEATURE, TIERS_NEW_TOPICS_FEATURE)
 
@@ -96,7 +97,9 @@ def test_changes_of_a_tiered_topic(changes, problem) -> None:
     assert error is None if problem is None else problem in error
 
 
-@pytest.mark.parametrize(("configs", "kept"), [({"retention.ms": "5"}, TIERED), ({"remote.log.delete.on.disable": "true"}, {})])
+@pytest.mark.parametrize(
+    ("configs", "kept"), [({"retention.ms": "5"}, TIERED), (DELETING, TIERED), (DELETING | {"remote.storage.enable": "false"}, {})]
+)
 def test_a_request_that_replaces_all_configs_ends_tiering_only_with_consent(configs, kept) -> None:
     image, _ = create(cluster(BOTH), "orders", {"segment.ms": "1000"})
     listed = [Fields(name=name, value=value) for name, value in configs.items()]
