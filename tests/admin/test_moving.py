@@ -6,6 +6,7 @@ import os
 import signal
 from collections.abc import Iterator
 from pathlib import Path
+from unittest import mock
 
 import pytest
 from confluent_kafka import Producer
@@ -158,6 +159,12 @@ def test_no_plan_names_a_broker_that_has_just_stopped(admin: Admin, monkeypatch:
     with pytest.raises(ClientError, match="broker 3 is not available; available are 1, 2"):
         admin.plan_reassignment("t", to_brokers=[2, 3])
     assert set(admin.plan_reassignment("t", to_brokers=[2]).values()) == {(2,)}
+
+
+def test_a_user_who_may_not_see_the_disks_gets_a_plan_that_knows_the_machines(admin: Admin, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("raftlog.admin.moves.survey.directories_of", mock.Mock(side_effect=ClientError("not authorized")))
+    monkeypatch.setattr("raftlog.admin.moves.survey.machines_of", lambda _, nodes: {node: "north" if node < 3 else "south" for node in nodes})
+    assert all(3 in replicas for replicas in admin.plan_reassignment("t", replication_factor=2).values())
 
 
 def test_mistakes_change_nothing(admin: Admin, witness: Witness) -> None:

@@ -82,7 +82,8 @@ def survey(brokers: Brokers) -> Survey:
         except ClientError as error:
             if isinstance(error, Unreachable):  # It may have just stopped. A user who may not see the disks gets a plan without sizes.
                 silent[node] = str(error)
-            continue
+                continue
+            directories = []
         if is_cordoned(directories):
             cordoned.add(node)
         for replica in (replica for directory in directories for replica in directory.replicas):
