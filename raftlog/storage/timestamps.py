@@ -65,12 +65,14 @@ async def offset_of_max_timestamp(log: Log) -> TimestampOffset | None:
 
 
 async def _newest_after_start(log: Log) -> TimestampOffset | None:
-    """Read the rest of the first segment, whose largest timestamp belongs to a record before the log's start."""
+    """Read the segments whose largest timestamp belongs to a record before the log's start, or to one that compaction has removed."""
     offset, largest_ms = log.log_start_offset, NO_TIMESTAMP
     for segment, end_offset in list(log.segments.with_ends(log.log_end_offset)):
         if segment.base_offset >= offset and segment.size_bytes and not segment.is_removed:
-            largest_ms = max(largest_ms, segment.newest()[0])
-        while segment.base_offset < (offset := max(offset, log.log_start_offset)) < min(end_offset, log.log_end_offset):
+            newest_ms, newest_offset = segment.newest()
+            if newest_ms <= largest_ms or await _first_record(log, max(newest_offset, log.log_start_offset), newest_ms) is not None:
+                largest_ms, offset = max(largest_ms, newest_ms), end_offset
+        while (offset := max(offset, log.log_start_offset)) < min(end_offset, log.log_end_offset):
             data = await log.read_cold(offset, size_bytes_max=READ_BYTES, end_offset=min(end_offset, log.log_end_offset), minimum_one_batch=True)
             offset = end_offset
             for header, batch in iterate_batches(data):

@@ -303,7 +303,7 @@ class ArchivedLogs:
             return local
         if (found := await self._search(partition, max(times_ms))) is not None:
             return found
-        return await self._search(partition, max(await self._largest_in(partition, parts[0]), *times_ms[1:], local_ms))
+        return await self._search(partition, max(await self._largest_in(partition, parts[0]), *times_ms[1:], local_ms)) or local
 
     async def _largest_in(self, partition: Partition, part: Part) -> int:
         """Return the largest timestamp of a part."""
