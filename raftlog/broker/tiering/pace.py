@@ -11,7 +11,7 @@ from raftlog.environment import Clock
 
 REST_S: Final = 0.001  # The shortest time that all event loops can wait.
 STEP_MS: Final = 100  # After each such time of work, one more slice runs between two rests.
-BEHIND_MS: Final = 2000  # After so much work, no upload rests, and together they get as much of the loop's time as the clients.
+BEHIND_MS: Final = 2000  # After so much work, no upload rests, and together they get up to as much of the loop's time as the clients.
 BREAK_FACTOR: Final = 2  # A break makes up for so many times as much work. So a steady load is uploaded in two thirds of the time.
 SLICES_PER_MS: Final = 10
 SHARE_MS_MAX: Final = 3  # In one turn of the event loop.
@@ -43,16 +43,19 @@ class Pace:
 
     async def pause(self) -> None:
         """Wait between two slices, each of about a tenth of a millisecond."""
-        began_ms = self._note_time()
-        if self._busy_ms < BEHIND_MS and not self._is_urgent():
-            async with self._turn:
+        self._note_time()
+        is_behind = self._busy_ms >= BEHIND_MS or self._is_urgent()
+        if is_behind and self._share_count:
+            self._share_count -= 1
+            return
+        async with self._turn:  # The other uploads wait, so that they do not count as clients.
+            if is_behind:
+                began_ms = self._note_time()
+                await asyncio.sleep(0)
+                self._share_count = SLICES_PER_MS * min(self._note_time() - began_ms, SHARE_MS_MAX)
+            else:
                 self._slice_count = self._slice_count + 1 if self._slice_count < self._busy_ms // STEP_MS else 0
                 await asyncio.sleep(0 if self._slice_count else REST_S)
-        elif self._share_count:
-            self._share_count -= 1
-        else:
-            await asyncio.sleep(0)
-            self._share_count = SLICES_PER_MS * min(self._note_time() - began_ms, SHARE_MS_MAX)
 
     def _note_time(self) -> int:
         now_ms = self._clock.monotonic_ms()

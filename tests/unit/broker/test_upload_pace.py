@@ -70,3 +70,28 @@ def test_uploads_that_are_behind_get_as_much_time_as_the_clients(turn_ms: int) -
         assert clock.turn_count == 100
 
     run(main())
+
+
+def test_uploads_do_not_take_each_other_for_clients() -> None:
+    class WorkClock(VirtualClock):
+        slice_count = 0
+
+        def monotonic_ms(self) -> int:
+            return self.slice_count // SLICES_PER_MS
+
+    async def main() -> None:
+        clock = WorkClock(asyncio.get_running_loop())
+        pace = Pace(clock, lambda: True)
+
+        async def upload() -> None:
+            for _ in range(200):
+                clock.slice_count += 1
+                await pace.pause()
+
+        uploads = asyncio.gather(*(upload() for _ in range(20)))
+        while not uploads.done():
+            began_ms = clock.monotonic_ms()
+            await asyncio.sleep(0)
+            assert clock.monotonic_ms() - began_ms <= SHARE_MS_MAX
+
+    run(main())
