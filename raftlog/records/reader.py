@@ -12,7 +12,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from raftlog.client.brokers import Brokers
-from raftlog.client.errors import ClientError, NotFound, Refused, Unreachable
+from raftlog.client.errors import ClientError, NotFound, Unreachable
 from raftlog.client.lookups import EARLIEST, LATEST
 from raftlog.client.session import Session
 from raftlog.codes import Code
@@ -239,14 +239,13 @@ class Reader:
             self._check_silence(time.monotonic() - answered_s, SILENCE_S_MAX)
 
     def _check_silence(self, silence_s: float, silence_s_max: float) -> None:
-        """Raise ClientError or Unreachable if the reader has waited too long."""
+        """Raise NotFound or Unreachable if the reader has waited too long."""
         if silence_s > MISSING_S_MAX and (missing := self._fetcher.missing_topics):
             raise NotFound(Code.UNKNOWN_TOPIC_OR_PARTITION, f"{min(missing)}: the topic was deleted before it was read to its end")
         if silence_s > silence_s_max:
             with Brokers(self._session) as brokers:
                 reason = next(filter(None, (why_silent(brokers, topic) for topic in self._topics)), None)
-                if reason is None and self._unreadable:
-                    raise Refused(Code.KAFKA_STORAGE_ERROR, min(self._unreadable.values()))
+                reason = reason or min(self._unreadable.values(), default=None)
                 reasons = (why_unread(brokers, topic) for topic in self._topics)
                 reason = reason or next(filter(None, reasons), f"no answer from the cluster at {self._session.bootstrap_servers}")
             raise Unreachable(f"{reason}; no record arrived for {silence_s_max:.0f} s")
