@@ -121,6 +121,8 @@ async def choose(
         if found.losses and (reason := _why_nothing_is_lost(found, kind)):
             found.notices += [*(each.problem for each in segments.damaged if each.problem in found.losses), f"it lacks some segments, {reason}"]
             found.losses = []
+        elif found.losses and _is_end_unknown(segments) and position is not None and position.leader_epoch >= EPOCHS_SKIPPED:
+            found.losses.append("if an earlier restore has accepted the loss of a segment whose manifest can't be used, delete that manifest")
         is_needed = not kind.is_excluded and not (kind.is_tiered and position is not None and position.archived_end <= found.end_offset)
         (found.losses if is_needed else found.notices).extend(dict.fromkeys(problems))
         _apply_position(found, NO_LEADER_EPOCH if head is None else head.stamp.leader_epoch)
@@ -167,18 +169,24 @@ def _known_start(found: RestoredPartition) -> Offset:
     return max(0 if found.position is None else found.position.start_offset, 0 if lineage is None else lineage.epochs.entries()[0][1])
 
 
+def _is_end_unknown(segments: Segments) -> bool:
+    """Return True if the last segment may be one without a readable manifest. Nothing tells its end or its age: it may be newer than any report."""
+    last_start = 0 if segments.lineage is None else segments.lineage.last.start_offset
+    return any(each.segment is None and each.start_offset >= last_start for each in segments.damaged)
+
+
 def _why_nothing_is_lost(found: RestoredPartition, kind: Kind) -> str | None:
     """Return why a partition needs none of the segments that are missing, damaged or left out, or None."""
     position, lineage, damaged = found.position, found.segments.lineage, found.segments.damaged
-    if found.start_offset > _known_start(found):
+    if found.start_offset > _known_start(found) or _is_end_unknown(found.segments):
         return None
     if found.copy is not None and not _is_ahead(lineage, found.copy.head):
         end = _epochs_of(found.copy.head).latest_epoch, found.end_offset
         if all(each.start_offset < found.end_offset if each.segment is None else rank(each.segment) <= end for each in damaged):
             return "but its copy has all records"
     epochs = [0, *(rank(each.segment)[0] for each in damaged if each.segment is not None)]
-    if lineage is not None:  # A segment without a readable manifest may be as old as the one before the last.
-        epochs.append(lineage.epochs.epoch_at(lineage.last.start_offset - 1))
+    if lineage is not None:
+        epochs.append(lineage.epochs.latest_epoch)
     if position is None or position.leader_epoch // EPOCHS_SKIPPED <= max(epochs) // EPOCHS_SKIPPED:
         return None
     needed_end = position.archived_end if kind.is_tiered else position.high_watermark

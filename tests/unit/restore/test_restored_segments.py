@@ -6,6 +6,7 @@ import asyncio
 import json
 import os
 from collections import Counter
+from itertools import pairwise
 from pathlib import Path
 from uuid import UUID
 
@@ -133,7 +134,7 @@ def losses(root: Path, *, epoch: int, archived_end: int, is_compacted: bool = Fa
     return asyncio.run(choose(store, Downloads(store, root), read(root)[1], {}, position, kind, None)).losses
 
 
-@pytest.mark.parametrize("suffix", [LOG, MANIFEST])
+@pytest.mark.parametrize("suffix", [LOG, INDEXES])
 @pytest.mark.parametrize("end", [0, 10])
 def test_a_loss_that_a_restore_has_accepted_is_none_for_the_next(tmp_path: Path, suffix: str, end: int) -> None:
     if end:
@@ -147,6 +148,19 @@ def test_a_loss_that_a_restore_has_accepted_is_none_for_the_next(tmp_path: Path,
     assert not losses(tmp_path, epoch=4_000_001, archived_end=15)
     put(tmp_path, 15, 18, history).with_suffix(LOG).unlink()
     assert losses(tmp_path, epoch=4_000_001, archived_end=15)
+
+
+@pytest.mark.parametrize(("ends", "start"), [((), 10), ((15,), 15), ((12,), 10), ((12, 14), 1000)], ids=str)
+def test_an_unreadable_last_manifest_is_a_loss_until_it_is_deleted(tmp_path: Path, ends: tuple[int, ...], start: int) -> None:
+    """It may be from before the restore, or the restored cluster may have written it after its last report."""
+    put(tmp_path, 0, 10)
+    for first, end in pairwise((10, *ends)):
+        put(tmp_path, first, end, {0: 0, 4_000_001: 10})
+    (manifest := put(tmp_path, start, 2000).with_suffix(MANIFEST)).write_bytes(b"")
+    problem, advice = losses(tmp_path, epoch=4_000_001, archived_end=max((10, *ends)))
+    assert manifest.name in problem and "delete that manifest" in advice
+    manifest.unlink()
+    assert not losses(tmp_path, epoch=4_000_001, archived_end=max((10, *ends)))
 
 
 def test_the_segments_of_a_compacted_topic_are_given_up_once(tmp_path: Path) -> None:
