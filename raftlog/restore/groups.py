@@ -26,7 +26,7 @@ from raftlog.core.log.newest import NewestRecords
 from raftlog.core.sharing.records_in_flight import FINISHED
 from raftlog.core.tiering.segments import RemoteName
 from raftlog.ids import NO_LEADER_EPOCH, GroupId, Offset, ProducerId, TopicId, TopicName
-from raftlog.protocol.batches import Record, encode_batch, iterate_batches, iterate_records
+from raftlog.protocol.batches import BatchHeader, Record, encode_batch, iterate_batches, iterate_records
 from raftlog.protocol.control_records import encode_end_marker
 from raftlog.restore.transactions import Rewind
 from raftlog.slices import at_once
@@ -137,10 +137,10 @@ def _rewound(
         kept: dict[_Key, Struct] = {}
         impossible: set[ProducerId] = set()
         for copy, (undone, overwritten) in zip(copies, found, strict=True):
-            kept |= _newest(_aborting(copy, rewinds))
-            impossible.update(undone[key] for key in overwritten)
+            kept |= _values_before(copy, rewinds, undone)
+            impossible.update(undone[key].producer_id for key in overwritten)
             if (without_earlier := [key for key in undone if key in archived and key not in kept]) and _has_gaps(copy):
-                impossible.update(undone[key] for key in without_earlier)
+                impossible.update(undone[key].producer_id for key in without_earlier)
         if not impossible:
             return kept, rewinds
         left |= impossible
@@ -148,30 +148,56 @@ def _rewound(
     return archived, rewinds
 
 
-def _undone(copy: Copy, rewinds: dict[ProducerId, Rewind], left: Container[ProducerId]) -> tuple[dict[_Key, ProducerId], set[_Key]]:
-    """Return the offsets that `rewinds` undo, each with its first such producer, and those of them that a producer in `left` commits later.
+def _undone(copy: Copy, rewinds: dict[ProducerId, Rewind], left: Container[ProducerId]) -> tuple[dict[_Key, BatchHeader], set[_Key]]:
+    """Return the offsets that `rewinds` undo, each with its first such batch, and those of them that a producer in `left` commits later.
 
     Any other producer that commits one of them later is added to `rewinds`. It has continued after the input that must be read again.
     """
-    undone: dict[_Key, ProducerId] = {}
+    undone: dict[_Key, BatchHeader] = {}
     overwritten: set[_Key] = set()
-    pending: dict[ProducerId, list[bytes | memoryview]] = {}
+    pending: dict[ProducerId, list[tuple[BatchHeader, bytes | memoryview]]] = {}
     for header, batch in (each for part in copy for each in iterate_batches(part) if each[0].is_transactional):
         producer_id, place = header.producer_id, Rewind(header.producer_epoch, header.max_timestamp_ms)
         if not header.is_control:
-            pending.setdefault(producer_id, []).append(batch)
+            pending.setdefault(producer_id, []).append((header, batch))
             continue
-        batches, is_rewound = pending.pop(producer_id, ()), producer_id in rewinds and place >= rewinds[producer_id]
+        batches, is_rewound = pending.pop(producer_id, []), producer_id in rewinds and place >= rewinds[producer_id]
         if not (undone or is_rewound) or (marker := end_marker(header, batch)) is None or not marker.committed:
             continue
-        records = (codec.decode(record.key or b"", None) for each in batches for record in iterate_records(each))
-        keys: set[_Key] = {(type(record.key), record.key) for record in records if record is not None}
+        keys = {key: first for first, each in reversed(batches) for key in _keys(each)}
         if producer_id in left:
-            overwritten |= keys & undone.keys()
-        elif is_rewound or keys & undone.keys():
+            overwritten |= keys.keys() & undone.keys()
+        elif is_rewound or keys.keys() & undone.keys():
             rewinds[producer_id] = min(rewinds.get(producer_id, place), place)
-            undone.update(dict.fromkeys([key for key in keys if key not in undone], producer_id))
+            undone |= {key: first for key, first in keys.items() if key not in undone}
     return undone, overwritten
+
+
+def _keys(batch: bytes | memoryview) -> list[_Key]:
+    records = (codec.decode(record.key or b"", None) for record in iterate_records(batch))
+    return [(type(record.key), record.key) for record in records if record is not None]
+
+
+def _values_before(copy: Copy, rewinds: Mapping[ProducerId, Rewind], undone: Mapping[_Key, BatchHeader]) -> dict[_Key, Struct]:
+    """Return what a log adds up to without `rewinds`. A later commit outside a transaction may move an undone offset back, but not forward."""
+    values = _newest(_aborting(copy, rewinds))
+    if not undone:
+        return values
+    first_offset = min(header.base_offset for header in undone.values())
+
+    def is_later(header: BatchHeader, batch: bytes | memoryview) -> bool:
+        if header.is_transactional or header.base_offset < first_offset:
+            return False
+        return any(key in undone and undone[key].base_offset < header.base_offset for key in _keys(batch))
+
+    earlier = _newest(b"".join(each[1] for each in iterate_batches(part) if not is_later(*each)) for part in _aborting(copy, rewinds))
+    for key in undone:
+        value, before = values.get(key), earlier.get(key)
+        if before is None:
+            values.pop(key, None)
+        elif isinstance(value, OffsetValue) and isinstance(before, OffsetValue) and before.offset < value.offset:
+            values[key] = before
+    return values
 
 
 def _aborting(copy: Copy, rewinds: Mapping[ProducerId, Rewind]) -> Iterator[bytes]:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from uuid import UUID
 
+import pytest
+
 from raftlog.core.coordinators.groups import codec
 from raftlog.core.coordinators.groups.classic.records import GroupKey, GroupValue, MemberValue
 from raftlog.core.coordinators.groups.consumer import records as consumer
@@ -129,6 +131,25 @@ def test_a_later_transaction_of_another_producer_does_not_skip_the_lost_input() 
     groups = restore_groups([copy], [], ENDS, {1: Rewind(0, 15)}, now_ms=NOW_MS)
     assert groups.moved_groups == [MovedGroup("g", "orders", 0, 30, 10, "transaction"), MovedGroup("g", "orders", 1, 7, 5, "transaction")]
     assert groups.rewinds == {1: Rewind(0, 15), 2: Rewind(0, 30), 3: Rewind(0, 40)}
+
+
+@pytest.mark.parametrize("is_before_marker", [False, True])
+@pytest.mark.parametrize(("later", "expected"), [(20, 10), (21, 10), (3, 3)])
+def test_a_later_commit_outside_a_transaction_does_not_skip_the_lost_input(later: int, expected: int, is_before_marker: bool) -> None:
+    last = (commit(later), marker(1, time_ms=20)) if is_before_marker else (marker(1, time_ms=20), commit(later))
+    copy = log(commit(9), commit(10), commit(20, producer_id=1), *last, commit(later), commit(7, partition=1))
+    groups = restore_groups([copy], [], ENDS, {1: Rewind(0, 15)}, now_ms=NOW_MS)
+    assert {key[1]: value.offset for key, value in loaded(groups).offsets.of_group("g").items()} == {0: expected, 1: 7}
+    assert groups.moved_groups == ([MovedGroup("g", "orders", 0, later, 10, "transaction")] if later > 10 else [])
+
+
+def test_a_later_commit_outside_a_transaction_is_no_earlier_offset_and_a_deletion_stays() -> None:
+    batches, rewinds = (commit(20, producer_id=1), marker(1, time_ms=20), commit(21)), {1: Rewind(0, 15)}
+    assert restore_groups([log(*batches)], [], ENDS, rewinds, now_ms=NOW_MS).moved_groups == [MovedGroup("g", "orders", 0, 21, 0, "transaction")]
+    groups = restore_groups([log(*batches, start_offset=50)], [], ENDS, rewinds, now_ms=NOW_MS)
+    assert (groups.moved_groups, groups.rewinds) == ([], {})  # So the transaction is listed.
+    copy = log(commit(10), *batches, batch(OffsetKey("g", "orders", 0), None))
+    assert restore_groups([copy], [], ENDS, rewinds, now_ms=NOW_MS).group_count == 0
 
 
 def test_a_group_that_cannot_go_back_does_not_hold_back_another() -> None:
