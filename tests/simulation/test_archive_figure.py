@@ -10,6 +10,7 @@ from unittest import mock
 import pytest
 
 from raftlog.broker.tiering import leaving
+from raftlog.broker.tiering.renewals import CLAIMING
 from raftlog.broker.tiering.report import report, unarchived_ms
 from raftlog.doctor.checks.archive import archive_notes, check_archive
 from raftlog.doctor.facts import Facts
@@ -17,7 +18,9 @@ from raftlog.protocol.archive_report import LEFT_NOTHING
 from raftlog.slices import at_once
 from raftlog.storage.archived_cluster import take_over
 from raftlog.testing.simulation.memory_store import StoreFault
-from tests.simulation.cluster.tiering.scenes import Scene, on_stage
+from tests.simulation.cluster.tiering.backup import read_backup
+from tests.simulation.cluster.tiering.scenes import BROKER_CONFIGS, Scene, on_stage
+from tests.simulation.test_archive_histories import backup_of, records_of
 
 BOTH_KINDS = pytest.mark.parametrize("configs", [{"remote_storage_enable": "false"}, {"local_retention_bytes": -2}], ids=["copied", "tiered"])
 
@@ -131,3 +134,28 @@ async def test_a_broker_says_at_its_stop_what_the_archive_lacks(scene: Scene, co
         await scene.configure(retention_ms=10**10)
     await scene.write(1)
     assert text in await last_words(scene)
+
+
+@BOTH_KINDS
+@pytest.mark.parametrize("then", ["doctor", "doctor after a confirmation", "stop"])
+@on_stage(archive_interval_ms=300_000, remote_log_manager_task_interval_ms=6000)
+async def test_a_new_archive_is_not_up_to_date_before_it_has_all_records(scene: Scene, configs: dict[str, object], then: str) -> None:
+    await scene.create(**configs)
+    await scene.write(4)
+    await asyncio.sleep(310)
+    await until_archived(scene)
+    await scene.tiering().progress.write()  # The next report, which confirms the claim, is 100 s away.
+    scene.store.objects.clear()
+    await asyncio.sleep(61)
+    assert CLAIMING in scene.tiering().archive.problems
+    await scene.configure(BROKER_CONFIGS, "", archive_claim="new")
+    await scene.until(lambda: CLAIMING not in scene.tiering().archive.problems)
+    if then == "stop":
+        settings = scene.cluster.nodes[1].settings
+        assert await last_words(scene) != LEFT_NOTHING or records_of(await read_backup(scene.store, settings)) == scene.written
+        return
+    if then != "doctor":
+        await scene.tiering().archive.claim.confirm()
+    assert figure_ms(scene) == math.inf
+    await until_archived(scene)
+    assert records_of(await backup_of(scene)) == scene.written

@@ -46,6 +46,7 @@ class Archive:
         self.problems: dict[str, str] = {}
         self.is_leaving = False  # This broker's stop has begun. Others may stop, too, so failures are no errors.
         self.is_stopping = False  # Records do not wait for the interval any more.
+        self.looked_generation = 0  # The claim's `generation_min` before the last look at all tiered replicas.
         self.pace = Pace(self.clock, lambda: self.is_stopping)
         self._refused: set[str] = set()
         self._copy_throttle = Throttle(settings.remote_log_manager_copy_max_bytes_per_second, now_ms=self.clock.monotonic_ms())
@@ -68,8 +69,8 @@ class Archive:
 
     @property
     def is_claimed(self) -> bool:
-        """True if the store has confirmed the claim since this broker's start, and does not refuse it now."""
-        return bool(self.claim.generation) and not self.refused_work
+        """True if the store has confirmed the claim since this broker's start and the last `archive.claim`, and does not refuse it now."""
+        return self.claim.is_current and not self.refused_work
 
     def retry_ms(self, failure_count: int) -> int:
         """Return the monotonic time of the next attempt after so many failures in a row."""

@@ -52,6 +52,7 @@ class Claim:
         self._metadata = metadata
         self._is_cut_off = is_cut_off
         self._unexpected = unexpected
+        self._generation_min: tuple[int | None, int] = (None, 1)  # With the offset of its image.
         self._next: asyncio.Future[Link | StoreError] | None = None  # The confirmation that has not begun yet.
         self._confirming = OccasionalWork(self._serve_confirmations, CONFIRMING)
 
@@ -60,6 +61,19 @@ class Claim:
         """True if this broker looks after the archive for its cluster. For a moment two brokers may think so."""
         partition = self._metadata.image.partition((REMOTE_METADATA_TOPIC, 0))
         return partition is not None and partition.leader == self._settings.node_id and not self._is_cut_off()
+
+    @property
+    def generation_min(self) -> int:
+        """The archive has at least this generation, or is not this cluster's. A higher token proves nothing: its link may have failed."""
+        image = self._metadata.image
+        if self._generation_min[0] != image.offset:  # It is asked for each partition.
+            self._generation_min = image.offset, min((token.generation for token in tokens_of(image)), default=1)
+        return self._generation_min[1]
+
+    @property
+    def is_current(self) -> bool:
+        """False before the first confirmation, and from `archive.claim` until the next one."""
+        return self.generation >= self.generation_min
 
     def refused(self, reason: str) -> Refused:
         return Refused(f"the archive {self._settings.archive_url} {reason}")

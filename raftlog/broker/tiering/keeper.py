@@ -60,9 +60,15 @@ class Keeper:
         return None if self._written is None else self._written.head.written_ms
 
     @property
+    def has_state(self) -> bool:
+        """True if this broker has written a state since its election and the last `archive.claim`."""
+        claim = self._archive.claim
+        return self._written is not None and self._written.head.stamp.generation == claim.generation and claim.is_current
+
+    @property
     def has_urgent_changes(self) -> bool:
         """True if the archive may lack changes that a restore should have."""
-        return self.is_active and (self._written is None or self._urgent_offset > self._written.image.offset)
+        return self.is_active and (self._written is None or not self.has_state or self._urgent_offset > self._written.image.offset)
 
     def behind_ms(self) -> int:
         """Return for how long changes of the metadata have been waiting for the archive. A new keeper counts from its election."""

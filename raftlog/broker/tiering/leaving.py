@@ -42,7 +42,7 @@ class Leaving:
     def _is_lacking(self, partition: Partition) -> bool:
         log, topic = partition.log, partition.name.topic
         if (led := self._led.get(partition)) is not None:
-            return led.mode is not Mode.EXCLUDED and led.archived_end() < log.log_end_offset
+            return led.mode is not Mode.EXCLUDED and (led.is_outdated or led.archived_end() < log.log_end_offset)
         if topic == REMOTE_METADATA_TOPIC or self._ends.get(partition, log.log_start_offset) >= log.log_end_offset:
             return False
         return log.config.remote_storage_enable or not is_excluded(topic, self._archive.settings)

@@ -99,6 +99,14 @@ class Led:
     def archived_end(self) -> Offset:
         return max(self.tiered_end(), self.copied_end)
 
+    @property
+    def is_outdated(self) -> bool:
+        """True if `archived_end` may be from before the last `archive.claim`."""
+        archive = self._archive
+        if self.head is not None and self.head.stamp.generation != archive.claim.generation:
+            return True
+        return self.tier is not None and archive.looked_generation != archive.claim.generation_min
+
     def note_time(self) -> None:
         """Note how far the log is now."""
         now_ms = self._archive.clock.wall_ms()
@@ -115,7 +123,7 @@ class Led:
     def unarchived_ms_max(self) -> int | None:
         """Return for how long committed records have been waiting for the archive, at most. Return None if this broker can't know."""
         end_offset, tier = self.archived_end(), self.tier
-        if self.head is not None and self.head.stamp.generation != self._archive.claim.generation:
+        if self.is_outdated:
             return None
         if self.is_sure and end_offset >= max(self.partition.high_watermark, self.leading.epoch_start_offset):
             return 0

@@ -35,7 +35,8 @@ class ProgressWriter:
         archive, failure_count = self._archive, 0
         while True:
             await archive.clock.sleep_ms(archive.look_ms)
-            count = WRITES_PER_INTERVAL_MAX if self._copies.has_news or self._generation != archive.claim.generation else WRITES_PER_INTERVAL
+            is_new = self._generation != archive.claim.generation or 0 < self._generation < archive.claim.generation_min
+            count = WRITES_PER_INTERVAL_MAX if self._copies.has_news or is_new else WRITES_PER_INTERVAL
             pause_ms = archive.settings.archive_interval_ms / count - archive.look_ms
             if self._written_ms is not None and archive.clock.monotonic_ms() - self._written_ms < pause_ms:
                 continue

@@ -126,7 +126,7 @@ class Tiering:
                 yield
         return Status(
             partitions=tuple(partitions),
-            is_state_known=not self.keeper.is_active or self.keeper.state_written_ms is not None,
+            is_state_known=not self.keeper.is_active or self.keeper.has_state,
             is_claimed=archive.is_claimed,
             problems=archive.problems | archive.unexpected.recent(),
             copies=archive.copies,
@@ -146,7 +146,7 @@ class Tiering:
                 for _ in range(2):  # An upload that is under way may end before the last records.
                     await self.copies.look_at_all()
                     with suppress(StoreError):
-                        await self._look_at_all(await self.archive.topic.sync())
+                        await self._look_at_all()
                     await self.copies.work.wait()
                     await self._work.wait()
         self.archive.is_stopping = False
@@ -177,7 +177,7 @@ class Tiering:
         archive, failure_count = self.archive, 0
         while True:
             try:
-                await self._look_at_all(await archive.topic.sync())
+                await self._look_at_all()
                 archive.succeeded(SYNCING)
                 failure_count = 0
             except StoreError as error:
@@ -186,7 +186,10 @@ class Tiering:
                     archive.failed(SYNCING, error)
             await archive.clock.sleep_ms(archive.look_ms)
 
-    async def _look_at_all(self, catalog: Catalog) -> None:
+    async def _look_at_all(self) -> None:
+        """Raises StoreError."""
+        generation = self.archive.claim.generation_min  # The segments that `archive.claim` gives up leave the catalog before this grows.
+        catalog = await self.archive.topic.sync()
         now_ms = self.archive.clock.expiry_ms()
         applies_retention = now_ms - self._retention_ms >= self.archive.settings.log_retention_check_interval_ms
         if applies_retention:
@@ -204,6 +207,7 @@ class Tiering:
                     self._disk_failed(partition, error)
         for partition in self._tiers.keys() - seen:
             del self._tiers[partition]
+        self.archive.looked_generation = generation
         self._forget_problems()
 
     async def _look_at(self, tier: Tier, catalog: Catalog, *, applies_retention: bool) -> None:
