@@ -131,6 +131,19 @@ async def test_records_that_an_exchanged_archive_lacks_stay_on_the_disk_and_are_
 
 
 @on_stage()
+async def test_a_take_that_undoes_a_restore_uploads_missing_segments_again(scene: Scene) -> None:
+    await scene.create(local_retention_bytes=-2)
+    await scene.write(9)
+    await asyncio.sleep(SETTLED_S)
+    await take_over(scene.store.client(), cluster_id="restored", now_ms=0, random=random.Random(0))
+    del scene.store.objects[scene.keys(".log")[1]]
+    await asyncio.sleep(SETTLED_S)
+    await take(scene)
+    backup = await backup_of(scene)
+    assert (records_of(backup), backup.losses) == (scene.written, [])
+
+
+@on_stage()
 async def test_a_broker_that_is_stopping_logs_no_failure_as_an_error(scene: Scene) -> None:
     await asyncio.sleep(SETTLED_S)
     await scene.tiering(1).finish()

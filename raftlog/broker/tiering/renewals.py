@@ -137,6 +137,7 @@ class Renewals:
             self._requests.ignore(request, "the place is not empty")
         elif found is not None and found.returns_to in tokens:  # All objects are still this cluster's.
             logger.warning("taking the archive back from the restored cluster %s, as %s=%s asks", found.cluster_id, CLAIM_SETTING, TAKE)
+            await self._forget_missing()
             await self._begin_generation(found)
         elif found is None or found.cluster_id != cluster_id:
             self._requests.ignore(request, "the place has no archive that this cluster may take")
