@@ -452,17 +452,23 @@ async def test_the_newest_record_is_found_among_those_that_were_not_deleted(scen
         assert await scene.offset(NEWEST) == max(range(start, len(times_ms)), key=times_ms.__getitem__, default=-1)
 
 
+@pytest.mark.parametrize("before", [0, 3])
 @on_stage()
-async def test_the_newest_record_is_found_among_those_that_compaction_has_left(scene: Scene) -> None:
+async def test_the_newest_record_is_found_among_those_that_compaction_has_left(scene: Scene, before: int) -> None:
     await scene.create(remote_storage_enable="false", cleanup_policy="compact", min_cleanable_dirty_ratio=0)
-    batches = [encode_batch([Record(0, T0 + 900, b"0", bytes(230))], producer_id=7, producer_epoch=0, base_sequence=0)]
+    batches = [encode_batch([Record(0, T0 + key, b"a%d" % key, bytes(230))]) for key in range(before)]
+    batches.append(encode_batch([Record(0, T0 + 900, b"0", bytes(230))], producer_id=7, producer_epoch=0, base_sequence=0))
     batches += (encode_batch([Record(0, T0 + 500 - key, b"%d" % key, bytes(230))]) for key in range(7))
     for batch in batches:
         topics = [{"name": TOPIC, "partition_data": [{"index": 0, "records": batch}]}]
         await scene.ask_leader(ApiKey.PRODUCE, {"acks": -1, "timeout": 4500, "topic_data": topics})
     await asyncio.sleep(2 * QUIET_S)
-    assert next(iterate_batches(await read_whole(scene.log())))[0].record_count == 0
-    assert await scene.offset(NEWEST) == 1
+    assert list(iterate_batches(await read_whole(scene.log())))[before][0].record_count == 0
+    assert await scene.offset(NEWEST) == before + 1
+    await scene.configure(cleanup_policy="delete")
+    await scene.configure(remote_storage_enable="true")
+    await scene.until_remote()
+    assert await scene.offset(NEWEST) == before + 1
 
 
 @pytest.mark.parametrize("replicas", [(3, 2), (3,)], ids=["follows", "leaves"])

@@ -291,19 +291,24 @@ class ArchivedLogs:
         return None
 
     async def _newest(self, partition: Partition) -> TimestampOffset | None:
-        """Return the first record with the largest timestamp. That of the first segment may belong to a record before the log's start."""
+        """Return the first record with the largest timestamp. That of a segment may belong to a record that was deleted or compacted."""
         local = await timestamps.offset_of_max_timestamp(partition.log)
         parts: list[Part] = []
         while (part := await self._next_part(partition, parts[-1].end_offset if parts else 0)) is not None:
             parts.append(part)
             if len(parts) % PARTS_PER_SLICE == 0:
                 await asyncio.sleep(0)
-        local_ms, times_ms = 0 if local is None else local.timestamp_ms, [part.segment.max_timestamp_ms for part in parts]
-        if max(times_ms, default=-1) < local_ms:
+        parts.sort(key=lambda part: -part.segment.max_timestamp_ms)
+        largest_ms = 0 if local is None else local.timestamp_ms
+        if not parts or parts[0].segment.max_timestamp_ms < largest_ms:
             return local
-        if (found := await self._search(partition, max(times_ms))) is not None:
-            return found
-        return await self._search(partition, max(await self._largest_in(partition, parts[0]), *times_ms[1:], local_ms)) or local
+        for part in parts:
+            if part.segment.max_timestamp_ms < largest_ms:
+                break
+            if (found := await self._search(partition, part.segment.max_timestamp_ms)) is not None:
+                return found
+            largest_ms = max(largest_ms, await self._largest_in(partition, part))
+        return await self._search(partition, largest_ms) or local
 
     async def _largest_in(self, partition: Partition, part: Part) -> int:
         """Return the largest timestamp of a part."""
