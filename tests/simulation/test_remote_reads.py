@@ -12,10 +12,11 @@ import pytest
 
 from raftlog.broker.replication import remote_fetches
 from raftlog.broker.replication.fetch_service import Fetch, FetchService
-from raftlog.broker.replication.reads import Fetched, FetchLimits, FetchTarget
+from raftlog.broker.replication.reads import Fetched, FetchLimits, FetchTarget, SessionRequest, SessionResponse
 from raftlog.broker.tiering.cache import LOADS_MAX
 from raftlog.broker.tiering.remote_files import READING, RemoteFiles
 from raftlog.broker.tiering.remote_logs import ArchivedLogs
+from raftlog.core.replication.fetch_sessions import FINAL_EPOCH, INITIAL_EPOCH
 from raftlog.errors import ErrorCode
 from raftlog.protocol.batches import Record, encode_batch
 from raftlog.protocol.messages import ApiKey
@@ -38,6 +39,27 @@ async def fetch(scene: Scene, offsets: Mapping[int, int], *, size_bytes: int = M
     targets = [FetchTarget(TOPIC, number, offset, size_bytes) for number, offset in offsets.items()]
     found = service(scene).serve(Fetch(FetchLimits(wait_ms_max=0, size_bytes_min=1, size_bytes_max=total_bytes), targets, service(scene).resume))
     return found if isinstance(found, list) else await found
+
+
+class Consumer:
+    """Fetches on a connection of its own. In a session, it names only the partitions whose offsets have changed."""
+
+    def __init__(self, scene: Scene, *, has_session: bool = False, size_bytes: int = MIB, total_bytes: int = 50 * MIB) -> None:
+        self.scene, self.connection, self.size_bytes = scene, mock.Mock(), size_bytes
+        self.limits = FetchLimits(wait_ms_max=0, size_bytes_min=1, size_bytes_max=total_bytes)
+        self.session_id, self.epoch, self.sent = 0, INITIAL_EPOCH if has_session else FINAL_EPOCH, {}
+
+    async def fetch(self, offsets: Mapping[int, int]) -> dict[int, Fetched]:
+        """Return the partitions that have records or an error."""
+        targets = [FetchTarget(TOPIC, number, offset, self.size_bytes) for number, offset in offsets.items() if self.sent.get(number) != offset]
+        request = SessionRequest(
+            session_id=self.session_id, epoch=self.epoch, by_topic_id=False, targets=targets, forgotten=(), connection=self.connection
+        )
+        answer = self.scene.cluster.nodes[1].broker.replicas.fetch(self.limits, request)
+        answer = answer if isinstance(answer, SessionResponse) else await answer
+        if answer.session_id:
+            self.session_id, self.epoch, self.sent = answer.session_id, self.epoch + 1, dict(offsets)
+        return {target.partition: found for target, found in answer.items if len(found.records) or found.error_code}
 
 
 async def tiered(scene: Scene, count: int, *, value_bytes: int = 230, local_count: int = 0) -> None:
@@ -149,6 +171,118 @@ async def test_remote_partitions_leave_room_for_local_ones_while_the_store_hangs
     await tiered(scene, 2, local_count=1)
     scene.store.set_fault(StoreFault.HANGS, only=is_read)
     assert [bool(each.records) for each in await fetch(scene, {0: 0, 1: 0, 2: 0}, total_bytes=MIB)] == [False, False, True]
+
+
+@pytest.mark.parametrize("has_session", [False, True])
+@on_stage(remote_fetch_max_wait_ms=500)
+async def test_a_slow_consumer_with_local_records_gets_remote_ones_in_a_crowd(scene: Scene, has_session: bool) -> None:
+    async def slow(*args, **limits):
+        await asyncio.sleep(0.05)
+        return await read(*args, **limits)
+
+    async def catch_up(number: int) -> None:
+        while True:
+            await fetch(scene, dict.fromkeys(range(1, 17), 0), size_bytes=MIB + number)
+
+    await tiered(scene, 17, local_count=1)
+    read, consumer = ArchivedLogs.read, Consumer(scene, has_session=has_session)
+    with mock.patch.object(ArchivedLogs, "read", slow):
+        crowd = [asyncio.ensure_future(catch_up(number)) for number in range(3)]
+        for expected in ({17}, {0, 17}, {0, 17}):
+            assert set(await consumer.fetch({17: 0, 0: 0})) == expected
+            await asyncio.sleep(3)
+        for each in crowd:
+            each.cancel()
+    for call in consumer.connection.on_close.call_args_list:
+        call.args[0]()
+    assert not service(scene)._remote._consumers
+
+
+@pytest.mark.parametrize(("count", "read_s"), [(6, 0.05), (12, 0.3)])
+@on_stage(remote_fetch_max_wait_ms=500)
+async def test_slow_consumers_do_not_crowd_each_other_out(scene: Scene, count: int, read_s: float) -> None:
+    async def slow(*args, **limits):
+        await asyncio.sleep(read_s)
+        return await read(*args, **limits)
+
+    async def consume(number: int) -> int:
+        consumer, read_count = Consumer(scene, size_bytes=MIB - number), 0
+        await asyncio.sleep(0.37 * number)
+        for _ in range(8):
+            read_count += len(await consumer.fetch(dict.fromkeys(range(17), 0))) > 1
+            await asyncio.sleep(3)
+        return read_count
+
+    await tiered(scene, 16, local_count=1)
+    read = ArchivedLogs.read
+    with mock.patch.object(ArchivedLogs, "read", slow):
+        counts = await asyncio.gather(*map(consume, range(count)))
+    assert min(counts) >= 4
+
+
+@pytest.mark.parametrize("has_session", [False, True])
+@on_stage(remote_fetch_max_wait_ms=1000)
+async def test_only_a_consumer_that_has_paused_waits_longer_beside_local_records(scene: Scene, has_session: bool) -> None:
+    await tiered(scene, 1, local_count=1)
+    scene.store.set_fault(StoreFault.HANGS, only=is_read)
+    consumer, now_s = Consumer(scene, has_session=has_session), scene.cluster.loop.time
+    for pause_s, wait_s in [(0, 0.01), (0, 0.01), (1.9, 0.01), (3, 0.75), (0, 0.01), (10, 1), (0, 0.01)]:
+        await asyncio.sleep(pause_s)
+        began_s = now_s()
+        assert set(await consumer.fetch({0: 0, 1: 0})) == {1}
+        assert now_s() - began_s == pytest.approx(wait_s, abs=0.005)
+
+
+@on_stage(remote_fetch_max_wait_ms=500)
+async def test_a_slow_consumer_sees_an_error_only_while_its_cause_lasts(scene: Scene) -> None:
+    await tiered(scene, 1, local_count=1)
+    scene.store.delay_s = 0.1
+    scene.store.set_fault(StoreFault.DOWN, only=is_read)
+    consumer = Consumer(scene)
+    await consumer.fetch({0: 0, 1: 0})
+    await asyncio.sleep(3)
+    assert (await consumer.fetch({0: 0, 1: 0}))[0].error_code == ErrorCode.kafka_storage_error
+    assert 0 not in await consumer.fetch({0: 0, 1: 0})
+    await asyncio.sleep(1)
+    scene.store.set_fault(None)
+    await asyncio.sleep(2)
+    assert (await consumer.fetch({0: 0, 1: 0}))[0].records
+
+
+@pytest.mark.parametrize("has_session", [False, True])
+@pytest.mark.parametrize(("bad_count", "total_bytes", "local_count"), [(16, 50 * MIB, 0), (3, MIB, 0), (33, 50 * MIB, 1)])
+@on_stage()
+async def test_unreadable_partitions_hide_no_others(scene: Scene, bad_count: int, total_bytes: int, local_count: int, has_session: bool) -> None:
+    await tiered(scene, bad_count + 1, local_count=local_count)
+    scene.store.delay_s = 0.1
+    scene.store.set_fault(StoreFault.DOWN, only=lambda method, key: is_read(method, key) and f"/{bad_count}/" not in key)
+    consumer, offsets = Consumer(scene, has_session=has_session, total_bytes=total_bytes), dict.fromkeys(range(bad_count + 1 + local_count), 0)
+    seen: dict[int, Fetched] = {}
+    async with asyncio.timeout(10):
+        while len(seen) < len(offsets):
+            seen |= await consumer.fetch(offsets)
+            await asyncio.sleep(0.02)
+    assert seen[bad_count].records
+
+
+@pytest.mark.parametrize(("size_bytes", "has_session"), [(1, False), (MIB // 8, False), (MIB // 8, True)])
+@on_stage(archive_cache_bytes=16 * MIB)
+async def test_a_consumer_with_a_low_limit_uses_up_a_block_and_then_moves_on(scene: Scene, size_bytes: int, has_session: bool) -> None:
+    count, batch = 20, encode_batch([Record(0, T0, None, bytes(100_000))])
+    await scene.create(partitions=count, segment_bytes=4 * MIB, local_retention_bytes=-2, remote_copy_lag_ms=10**9)
+    for _ in range(12):
+        topics = [{"name": TOPIC, "partition_data": [{"index": number, "records": batch} for number in range(count)]}]
+        await scene.ask_leader(ApiKey.PRODUCE, {"acks": -1, "timeout": 4500, "topic_data": topics})
+    await scene.configure(local_retention_bytes=0, remote_copy_lag_ms=0)
+    for number in range(count):
+        await scene.until_remote(partition=number)
+    consumer = Consumer(scene, has_session=has_session, size_bytes=size_bytes, total_bytes=size_bytes)
+    offsets = dict.fromkeys(range(count), 0)
+    for _ in range(10 * count):
+        for number in await consumer.fetch(offsets):
+            offsets[number] = offsets.pop(number) + 1  # Java's consumer moves it to the end, too.
+    assert set(offsets.values()) == {10}
+    assert scene.tiering().archive.fetches.size_bytes < 1.5 * count * MIB
 
 
 @on_stage(archive_cache_bytes=16 * MIB)

@@ -113,6 +113,9 @@ class SessionFetch(Fetch):
             self._watch.watch(place, None if index in self.held_back else partition)
             place.is_at_end = self.is_follower and _is_fine(result) and partition is not None and target.fetch_offset >= partition.log.log_end_offset
 
+    def origin(self) -> Connection | None:
+        return self._watch.connection
+
     def take(self, stale: Sequence[SessionPartition[FetchTarget]]) -> None:
         """Add partitions that have changed since the fetch began."""
         known = {place: index for index, place in enumerate(self._places)}

@@ -14,14 +14,14 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from raftlog.background import BackgroundTasks
 from raftlog.broker.replication.hosted import HostedPartitions
 from raftlog.broker.replication.isr import IsrChanges
 from raftlog.broker.replication.partition import Partition
 from raftlog.broker.replication.purgatory import FetchPurgatory, Waiter
-from raftlog.broker.replication.reads import ColdRead, Fetched, FetchLimits, FetchTarget, Isolation
+from raftlog.broker.replication.reads import ColdRead, Connection, Fetched, FetchLimits, FetchTarget, Isolation
 from raftlog.broker.replication.remote import RemoteLogs
 from raftlog.broker.replication.remote_fetches import RemoteFetches
 from raftlog.config.node import RACK_AWARE_SELECTOR
@@ -76,6 +76,10 @@ class Fetch(Waiter):
     def response(self) -> Any:
         """Return the response, made of `results`. Called once."""
         return self.results
+
+    def origin(self) -> Connection | None:
+        """Return the connection on which the fetch came."""
+        return cast("Connection | None", self.connection)
 
     def drop_ranges(self) -> None:
         """Read the results that are ranges again after the wait. It may last for days, and a range keeps a deleted segment on the disk."""
@@ -354,7 +358,7 @@ class FetchService:
             for index in wanted:
                 fetch.results[index] = Fetched(KafkaStorageError.code)
             return
-        for index, error in (await self._remote.fill(fetch.results, fetch.limits, wanted)).items():
+        for index, error in (await self._remote.fill(fetch.results, fetch.limits, wanted, fetch.origin())).items():
             if isinstance(error, ApiError):
                 fetch.results[index] = self._failed(wanted[index][1], error)
             else:

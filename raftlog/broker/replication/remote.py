@@ -20,6 +20,7 @@ class RemoteRecords(NamedTuple):
     batches: Buffer
     aborted: Sequence[tuple[ProducerId, Offset]] = ()
     needed_bytes: int = 0  # The size of the first batch, if it was too large to be read.
+    is_next_cached: bool = False  # The next read of this size needs only a block that this one has loaded.
 
 
 class RemoteEnd(NamedTuple):

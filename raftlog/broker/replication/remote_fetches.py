@@ -1,8 +1,8 @@
 """Reads the partitions of consumers' fetches whose records are only in the archive.
 
-A read outlives its fetch, and the next fetch from the same offset takes its result. So a consumer makes progress however slow the
-archive is, and however short the time that its fetches wait. Reads begin in the order in which they were asked for, when there is memory
-for their results.
+A read outlives its fetch, and the next fetch from the same offset takes its result. So a consumer that keeps fetching makes
+progress however slow the archive is, and however short the time that its fetches wait. Reads begin in the order in which they were asked
+for, when there is memory for their results.
 """
 
 from __future__ import annotations
@@ -12,23 +12,25 @@ from collections import OrderedDict
 from collections.abc import Collection, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Final, NamedTuple
 
 from raftlog.background import BackgroundTasks, OccasionalWork
 from raftlog.broker.replication.partition import Partition
-from raftlog.broker.replication.reads import Fetched, FetchLimits, FetchTarget, Isolation
+from raftlog.broker.replication.reads import Connection, Fetched, FetchLimits, FetchTarget, Isolation
 from raftlog.broker.replication.remote import READ_BYTES_MAX, RemoteLogs, RemoteRecords
 from raftlog.environment import Clock
 from raftlog.errors import ApiError, NotLeaderOrFollower, StoreError
-from raftlog.ids import Offset
+from raftlog.ids import Offset, TopicPartition
 from raftlog.storage.log import Log
 
 READS_PER_FETCH_MAX: Final = 16
 READS_MAX: Final = 32  # So many reads hold memory at the same time: each takes at least this share of it.
-BESIDE_LOCAL_MS: Final = 10  # A fetch that has local records waits no longer for the archive.
+BESIDE_LOCAL_MS: Final = 10  # A fetch that has local records waits no longer for the archive, unless its consumer has paused.
+PAUSE_SHARE: Final = 0.25  # Then it may wait for this share of the pause.
 ERROR_PAUSE_MS: Final = 250  # Before a response that has only errors of the archive. Some clients ask again at once.
 KEEP_MS: Final = 60_000  # A read is dropped if no fetch has asked for it for this time.
-KEEP_CROWDED_MS: Final = 2000  # The same while other reads wait for memory.
+KEEP_CROWDED_MS: Final = 2000  # The same while other reads wait for memory, and for an error, whose cause may have ended.
 
 
 class _Key(NamedTuple):
@@ -55,6 +57,15 @@ class _Read:
     fetches: list[asyncio.Event] = field(default_factory=list)  # One for each fetch that waits.
 
 
+@dataclass
+class _Consumer:
+    """What the earlier fetches of a connection mean for its next one."""
+
+    asked_ms: int
+    first_index: int = 0  # New reads begin at this target: after those that have just failed, which would otherwise hide the others.
+    cached: set[TopicPartition] = field(default_factory=set)  # These come first, before the cache drops the rest of their blocks.
+
+
 class RemoteFetches:
     """The reads of all consumers of a broker. Together they hold `RemoteLogs.results_bytes_max`, or one batch that is larger."""
 
@@ -63,6 +74,7 @@ class RemoteFetches:
         self._remote = remote
         self._reads: dict[_Key, _Read] = {}
         self._queue: OrderedDict[_Read, None] = OrderedDict()
+        self._consumers: dict[Connection, _Consumer] = {}
         self._held_bytes = 0
         self._tasks = BackgroundTasks()
         self._expiry = OccasionalWork(self._expire, "dropping unused reads from the archive")
@@ -81,7 +93,7 @@ class RemoteFetches:
     # --- One fetch ---
 
     async def fill(
-        self, results: list[Fetched], limits: FetchLimits, wanted: Mapping[int, tuple[Partition, FetchTarget]]
+        self, results: list[Fetched], limits: FetchLimits, wanted: Mapping[int, tuple[Partition, FetchTarget]], connection: Connection | None
     ) -> dict[int, ApiError | StoreError]:
         """Put the records that are ready in time into the results of a fetch, and return the errors. Both are by the index of the target.
 
@@ -96,22 +108,45 @@ class RemoteFetches:
         reads = {index: read for index, key in keys.items() if (read := self._reads.get(key)) is not None}
         for read in reads.values():
             read.asked_ms = now_ms
+        consumer = self._consumer_of(connection, now_ms)
         local = [index for index, result in enumerate(results) if len(result.records)]
         if any(read.result is not None for read in reads.values()):
             order = [*reads, *local]
         else:
-            self._add_reads(reads, keys, limits)
-            await self._wait(reads.values(), min(self._remote.fetch_wait_ms, BESIDE_LOCAL_MS) if local else self._remote.fetch_wait_ms)
+            self._add_reads(reads, keys, limits, consumer)
+            pause_ms = now_ms - consumer.asked_ms
+            has_paused = pause_ms >= KEEP_CROWDED_MS  # After another such pause, what this fetch leaves behind may be gone.
+            beside_local_ms = int(pause_ms * PAUSE_SHARE) if has_paused else BESIDE_LOCAL_MS
+            await self._wait(reads.values(), min(self._remote.fetch_wait_ms, beside_local_ms) if local else self._remote.fetch_wait_ms)
+            if has_paused:
+                self._give_way(reads.values())
             order = sorted([*reads, *local])
         errors = self._take(results, reads, order, limits.size_bytes_max)
+        consumer.asked_ms, consumer.first_index = self._clock.monotonic_ms(), max(errors, default=-1) + 1
+        for read in reads.values():
+            if isinstance(read.result, RemoteRecords) and read.result.is_next_cached:
+                consumer.cached.add(read.key.partition.name)
+            else:
+                consumer.cached.discard(read.key.partition.name)
         if any(isinstance(error, StoreError) for error in errors.values()) and not any(len(results[index].records) for index in order):
             await asyncio.sleep(ERROR_PAUSE_MS / 1000)
         return errors
 
-    def _add_reads(self, reads: dict[int, _Read], keys: Mapping[int, _Key], limits: FetchLimits) -> None:
+    def _consumer_of(self, connection: Connection | None, now_ms: int) -> _Consumer:
+        if connection is None:
+            return _Consumer(now_ms)
+        if connection not in self._consumers:
+            self._consumers[connection] = _Consumer(now_ms)
+            connection.on_close(partial(self._forget, connection))
+        return self._consumers[connection]
+
+    def _forget(self, connection: Connection) -> None:
+        del self._consumers[connection]
+
+    def _add_reads(self, reads: dict[int, _Read], keys: Mapping[int, _Key], limits: FetchLimits, consumer: _Consumer) -> None:
         """Ask for further partitions, until their records could fill a response."""
         left_bytes = limits.size_bytes_max - sum(read.key.size_bytes_max for read in reads.values())
-        for index, key in keys.items():
+        for index, key in sorted(keys.items(), key=lambda item: (item[1].partition.name not in consumer.cached, item[0] < consumer.first_index)):
             if len(reads) >= READS_PER_FETCH_MAX or (reads and left_bytes <= 0) or self._is_closed:
                 break
             if key not in self._reads:  # A fetch may also name a partition twice.
@@ -137,6 +172,13 @@ class RemoteFetches:
             for read in reads:
                 read.fetches.remove(changed)
                 read.asked_ms = self._clock.monotonic_ms()
+
+    def _give_way(self, reads: Collection[_Read]) -> None:
+        """Let the reads of a consumer that pauses expire at once in a crowd. Otherwise such reads keep all memory from the fetches that wait."""
+        for read in reads:
+            read.asked_ms -= KEEP_CROWDED_MS
+            if read in self._queue and not read.fetches:
+                self._drop(read)
 
     def _take(self, results: list[Fetched], reads: Mapping[int, _Read], order: list[int], size_bytes_max: int) -> dict[int, ApiError | StoreError]:
         """Fill the response in this order. Only the first records may exceed the limits (KIP-74). A result that does not fit stays."""
@@ -208,9 +250,10 @@ class RemoteFetches:
         """Drop the reads of consumers that have left, or that continue at another offset."""
         while self._reads:
             await asyncio.sleep(KEEP_CROWDED_MS / 4000)
-            oldest_ms = self._clock.monotonic_ms() - (KEEP_CROWDED_MS if self._queue else KEEP_MS)
-            for read in [read for read in self._reads.values() if read.asked_ms < oldest_ms and not read.fetches and not read.is_running]:
-                self._drop(read)
+            now_ms, keep_ms = self._clock.monotonic_ms(), KEEP_CROWDED_MS if self._queue else KEEP_MS
+            for read in [read for read in self._reads.values() if not read.fetches and not read.is_running]:
+                if now_ms - read.asked_ms > (KEEP_CROWDED_MS if isinstance(read.result, Exception) else keep_ms):
+                    self._drop(read)
             self._begin_queued()
 
 

@@ -138,9 +138,12 @@ class ArchivedLogs:
             is_checked = (await self._files.manifest(source)).checksums is not None
             found = await in_slices(_whole_batches(content, end_offset=end_offset, segment_end=source.segment.end_offset, is_checked=is_checked))
         aborted = await self._aborted(partition, part, found.end_offset) if is_committed and found.has_transactions else ()
-        if found.size_bytes:
-            self._move_on(partition, source, offset, found.end_offset, position + found.size_bytes)
-        return RemoteRecords(memoryview(content)[: found.size_bytes], aborted)
+        if not found.size_bytes:
+            return RemoteRecords(b"")
+        position += found.size_bytes
+        self._move_on(partition, source, offset, found.end_offset, position)
+        is_next_cached = position < source.segment.size_bytes and max(size_bytes_max, found.size_bytes) < -position % BLOCK_BYTES
+        return RemoteRecords(memoryview(content)[: found.size_bytes], aborted, is_next_cached=is_next_cached)
 
     async def _first_with_record(self, partition: Partition, source: Source, offset: Offset) -> int:
         """Return the position of the first batch that has a record at or after `offset`, or the size of the segment."""
