@@ -80,6 +80,28 @@ async def test_tiering_is_switched_on_again_while_a_record_of_the_deletion_is_un
     assert len(scene.segments()) == 3
 
 
+@on_stage(3, archive_interval_ms=30_000)
+async def test_a_leader_that_has_missed_that_tiering_is_on_again_deletes_nothing(scene: Scene) -> None:
+    await archived(scene, 2, 3)
+    hold_copies(scene)
+    await scene.configure(**OFF)
+    await asyncio.sleep(3)
+    claim = scene.tiering(2).archive.claim
+    number = (await claim.confirm()).number
+    while (await claim.confirm()).number == number:  # noqa: ASYNC110 - Just after a renewal, the claim needs no new metadata.
+        await asyncio.sleep(0.1)
+    with mock.patch.object(scene.cluster.nodes[2].metadata, "may_follow", return_value=False):
+        await scene.configure(**ON)
+        await scene.until(lambda: scene.log(3).log_start_offset >= 6)
+        scene.store.set_fault(None)
+        await asyncio.sleep(10)
+        assert any(remote.mark_count for remote in scene.tiering(2).archive.topic.catalog.partitions.values())
+        await scene.cluster.kill(2)
+    await scene.until(lambda: scene.leader() == 3)
+    await asyncio.sleep(SETTLED_S)
+    assert await scene.read() == scene.written
+
+
 @on_stage()
 async def test_an_unfinished_segment_that_a_restore_would_use_waits_for_the_copy(scene: Scene) -> None:
     await scene.create()
@@ -131,6 +153,66 @@ async def test_a_segment_stays_on_the_disk_if_one_of_its_objects_is_cut_off(scen
     await take(scene)
     await scene.until_remote()
     assert await scene.read() == records_of(await backup_of(scene)) == scene.written
+
+
+@pytest.mark.parametrize("suffix", [".indexes", ".rsm-manifest"])
+@on_stage()
+async def test_take_keeps_a_whole_log_that_is_on_no_disk(scene: Scene, suffix: str) -> None:
+    await scene.create()
+    await scene.write(9)
+    await scene.until_remote()
+    key = scene.keys(suffix)[0]
+    whole = scene.store.objects[key]
+    scene.store.objects[key] = whole[:-1]
+    await take(scene)
+    await take(scene)
+    scene.store.objects[key] = whole
+    assert await scene.read() == records_of(await backup_of(scene)) == scene.written
+    await scene.delete_records(3)
+    await scene.until(lambda: key not in scene.store.objects)
+
+
+@pytest.mark.parametrize("cure", ["put back", "take"])
+@on_stage()
+async def test_a_copy_stays_while_the_store_lacks_a_segment_that_replaces_it(scene: Scene, cure: str) -> None:
+    await scene.create(**PLAIN)
+    await scene.write(9)
+    await until_copied(scene)
+    await scene.configure(remote_storage_enable="true")
+    await scene.until_uploaded()
+    whole = scene.store.objects.pop(key := scene.keys(".log")[1])
+    await asyncio.sleep(2 * GRACE_S)
+    assert keys(scene, HEAD) and any("lacks objects" in each for each in scene.tiering().archive.problems.values())
+    if cure == "take":
+        await take(scene)
+    else:
+        scene.store.objects[key] = whole
+    await scene.until(lambda: not keys(scene, "") and not scene.tiering().archive.problems)
+    assert records_of(await backup_of(scene)) == scene.written
+
+
+@on_stage()
+async def test_a_copy_stays_if_the_segments_were_deleted_since_the_last_look(scene: Scene) -> None:
+    await archived(scene)
+    await scene.configure(**OFF)
+    while scene.segments():  # noqa: ASYNC110 - `until` would let the next look come first.
+        await asyncio.sleep(0.001)
+    with mock.patch.object(scene.tiering().archive.topic, "sync", side_effect=StoreError("no leader")):
+        await scene.configure(**ON)
+        await asyncio.sleep(2 * GRACE_S)
+        assert records_of(await backup_of(scene)) == scene.written
+
+
+@on_stage()
+async def test_a_first_piece_without_a_head_is_deleted_when_tiering_is_switched_on(scene: Scene) -> None:
+    await scene.create(**PLAIN)
+    await asyncio.sleep(2)
+    scene.store.set_fault(StoreFault.HANGS, only=lambda method, key: method == "put" and key.startswith(COPIES + TOPIC) and key.endswith(".indexes"))
+    await scene.write(4)
+    await scene.until(lambda: keys(scene, ".log"))
+    await scene.configure(**ON)
+    scene.store.set_fault(None)
+    await scene.until(lambda: not keys(scene, ""))
 
 
 @on_stage()

@@ -61,6 +61,15 @@ async def _is_whole(archive: Archive, key: str, log_bytes: int, sizes: Mapping[s
     return False
 
 
+async def has_records(archive: Archive, name: RemoteName, segment: RemoteSegment, sizes: Mapping[str, int]) -> bool:
+    """Return True if the `.log` of a segment is whole and not empty, whatever has become of its other objects."""
+    key = key_of(name, segment) + LOG
+    with suppress(ObjectMissing):
+        return segment.size_bytes > 0 and (sizes.get(key) == segment.size_bytes or await archive.store.size(key) == segment.size_bytes)
+    await archive.claim.require_archive()
+    return False
+
+
 async def require_all(archive: Archive, name: RemoteName, segments: Sequence[RemoteSegment]) -> None:
     """Raise Incomplete if the store lacks one of these segments, unless it was deleted meanwhile."""
     for segment in segments:

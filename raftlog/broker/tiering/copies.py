@@ -14,6 +14,7 @@ from raftlog.background import BackgroundTasks
 from raftlog.broker.replication.partition import Partition
 from raftlog.broker.replication.replicas import ReplicaManager
 from raftlog.broker.tiering.archive import PARTITIONS_PER_SLICE, QUIET_FAILURES, Archive
+from raftlog.broker.tiering.checks import Incomplete
 from raftlog.broker.tiering.copy import Copy, Superseded
 from raftlog.broker.tiering.led import Led, Mode
 from raftlog.broker.tiering.schemas import SchemasFirst
@@ -148,7 +149,7 @@ class Copies:
             archive.succeeded(COPYING)
         except StoreError as error:
             if failure_count > QUIET_FAILURES:
-                archive.failed(_work_on(copy) if isinstance(error, Superseded | NewerFormat) else COPYING, error)
+                archive.failed(_work_on(copy) if isinstance(error, Superseded | NewerFormat | Incomplete) else COPYING, error)
         except CorruptMessage as error:
             archive.log_damaged(_work_on(copy), error)
         except (StorageError, KafkaStorageError) as error:

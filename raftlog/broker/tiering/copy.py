@@ -20,6 +20,7 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from raftlog.broker.tiering.archive import Archive
+from raftlog.broker.tiering.checks import require_all
 from raftlog.broker.tiering.led import Led, Mode
 from raftlog.broker.tiering.schemas import SchemasFirst
 from raftlog.broker.tiering.uploads import DUE_SHARE
@@ -39,6 +40,7 @@ GRACE_INTERVALS: Final = 3
 RENEWAL_INTERVALS: Final = 288  # What compaction has removed leaves the copy within this time: a day by default.
 STRAYS_MAX: Final = 10
 KEYS_PER_STEP: Final = 1000
+CHECKS_PER_STEP: Final = 10  # Remote segments. Each takes three requests, while other copies may wait for the turn.
 
 logger = logging.getLogger(__name__)
 
@@ -97,6 +99,8 @@ class Copy:
         self._size_bytes = self._changes = self._written_ms = 0
         self._sweep: tuple[Head, int] | None = None  # A head, and the monotonic time from which on the objects before it may go.
         self._removal_ms: int | None = None  # The monotonic time from which on the whole copy may go.
+        self._removal_end: Offset = 0  # The remote segments must reach it for that.
+        self._checked_end: Offset = 0  # So far the store has shown them since that time.
 
     # --- What is due ---
 
@@ -167,18 +171,27 @@ class Copy:
     def _is_removal_due(self) -> bool:
         """Return True if the partition has been excluded for the grace time, or if its remote segments have had the records so long."""
         led = self.led
-        is_unknown = led.head is None and self._removal_ms is None  # Older heads may be of use, and their ends are unknown.
-        if not self._has_objects or self._kept_strays() or not self._is_replaced(led.partition.last_stable_offset if is_unknown else led.copied_end):
+        if led.head is not None:
+            self._removal_end = led.copied_end
+        elif self._removal_ms is None:  # Older heads may be of use, and their ends are unknown.
+            self._removal_end = led.partition.last_stable_offset
+        if not self._has_objects or self._kept_strays() or not self._is_replaced(self._removal_end):
             self._removal_ms = None
             return False
         if self._removal_ms is None:
-            self._removal_ms = self._grace_end_ms()
+            self._removal_ms, self._checked_end = self._grace_end_ms(), 0
         return self._removal_ms <= self._archive.clock.monotonic_ms() and led.is_sure
 
     def _is_replaced(self, end_offset: Offset) -> bool:
         """Return True if a copy that ends at this offset may be deleted."""
-        led = self.led
-        return led.mode is Mode.EXCLUDED or (led.mode is Mode.TIERED and led.tiered_end() >= end_offset)
+        led, tier = self.led, self.led.tier
+        if led.mode is not Mode.TIERED:
+            return led.mode is Mode.EXCLUDED
+        return tier is not None and tier.is_current(self._archive.topic.catalog) and led.tiered_end() >= end_offset
+
+    def _needs_check(self) -> bool:
+        """Return True if the store has not yet shown all remote segments that replace the copy."""
+        return self.led.mode is Mode.TIERED and self._checked_end < self._removal_end
 
     # --- The steps ---
 
@@ -193,6 +206,9 @@ class Copy:
         link = await self._archive.claim.confirm()  # While the store is down, nothing is read from the disk.
         if link.generation != self._generation or self._is_damaged:
             await self._load(link)
+        if self._is_removal_due() and self._needs_check():
+            await self._check_segments()
+            return True
         if self._is_sweep_due() or self._is_removal_due():
             await self._delete_needless()
         if not self._generation:
@@ -311,6 +327,7 @@ class Copy:
         if found is not None:
             if not led.has_schemas and led.name.topic not in INTERNAL_TOPICS:
                 await self._schemas.wait()
+            self._has_objects = True  # Even if no head follows.
             await self._archive.put_segment(
                 copy_key(led.name, stamp), led.name, found, content_of(log, found, is_valid=is_valid, pause=self._archive.pace.pause)
             )
@@ -373,14 +390,28 @@ class Copy:
         self._draft, self._purge_count = None, draft.purge_count
         self._accept(head, needs_sweep=True)
 
+    async def _check_segments(self) -> None:
+        """Look in the store for the next remote segments that replace the copy. If the catalog has a gap, the grace time begins again."""
+        archive, led, log = self._archive, self.led, self.led.partition.log
+        remote = (await archive.topic.sync()).of(led.name)
+        self._checked_end = max(self._checked_end, log.earliest_offset, log.log_start_offset if led.head is None else led.head.start_offset)
+        for _ in range(CHECKS_PER_STEP):
+            if not self._needs_check():
+                return
+            if (part := remote.part_at(self._checked_end, log.epochs, end_offset=led.partition.high_watermark, is_whole=True)) is None:
+                self._removal_ms = None
+                return
+            await require_all(archive, led.name, [part.segment])
+            self._checked_end = part.end_offset
+
     async def _delete_needless(self) -> None:
         """Check that the copy is whole, and delete old objects, or all if the copy is no longer needed."""
         archive, led, head = self._archive, self.led, self.led.head
         listing = await list_copy(archive.store, led.name)
         if next(iter(head_stamps(listing)), None) != self._newest or (head is not None and head.missing(listing) is not None):
             self._forget()
-        elif self._is_removal_due():
-            generation, end, end_offset = self._generation, self._stamp(), led.copied_end
+        elif self._is_removal_due() and not self._needs_check():
+            generation, end, end_offset = self._generation, self._stamp(), self._removal_end
             self._forget()
             await self._delete([each for each in listing if each[0] < end], generation, lambda: self._is_replaced(end_offset))
         elif self._sweep is not None and head is not None:

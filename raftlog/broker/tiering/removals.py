@@ -5,7 +5,8 @@ has them, or the user has asked for exactly that. Three functions decide this, a
 deletion: `Removals.needless` for remote segments, `Tier.may_trim` for local ones, and `Copy._is_replaced` for a whole copy.
 
 A record in `__remote_log_metadata` may be committed long after its request has failed, and tiering may be on again by then. So a segment
-that is needless only because tiering is off is marked first, and its deletion starts only if tiering is still off after that commit.
+that is needless only because tiering is off is marked first, and its deletion starts only if the controller confirms after that commit
+that tiering is still off. This broker's own metadata may be out of date.
 A replica reads the catalog after it has seen that tiering is on, and so finds the mark. The leader then uploads the records again.
 """
 
@@ -16,19 +17,25 @@ from collections.abc import Callable, Sequence
 from itertools import chain, islice, takewhile
 from typing import Final
 
+from raftlog.broker.cluster.controller_channel import ControllerRequests
 from raftlog.broker.replication.replicas import ReplicaManager
 from raftlog.broker.tiering.archive import Archive
 from raftlog.broker.tiering.copies import Copies
 from raftlog.broker.tiering.led import Led, Mode
 from raftlog.broker.tiering.tier import Tier
+from raftlog.core.controller.config_changes import Operation
+from raftlog.core.metadata.records import RESOURCE_TOPIC
 from raftlog.core.tiering import records
 from raftlog.core.tiering.objects import key_of
 from raftlog.core.tiering.retention import PARTS_PER_SLICE, is_expired, start_after_deletions, start_after_retention
 from raftlog.core.tiering.segments import Part, RemoteName, RemotePartition, RemoteSegment, SegmentState
+from raftlog.errors import ApiError, StoreError, error_for
+from raftlog.protocol.apis import ApiKey
 from raftlog.slices import in_slices
 
 SEGMENTS_PER_STEP: Final = 100  # Their records fit one batch.
 REMOVALS_MAX: Final = 4  # Partitions at the same time.
+CONFIRM_TIMEOUT_MS: Final = 10_000
 
 
 def some_segments(remote: RemotePartition) -> list[RemoteSegment]:
@@ -45,10 +52,11 @@ def _is_replaced(led: Led, remote: RemotePartition, segment: RemoteSegment) -> b
 
 
 class Removals:
-    def __init__(self, archive: Archive, replicas: ReplicaManager, copies: Copies) -> None:
+    def __init__(self, archive: Archive, replicas: ReplicaManager, copies: Copies, controller: ControllerRequests) -> None:
         self._archive = archive
         self._replicas = replicas
         self._copies = copies
+        self._controller = controller
         self._turns = asyncio.Semaphore(REMOVALS_MAX)
 
     async def move_start(self, tier: Tier, remote: RemotePartition, *, applies_retention: bool) -> None:
@@ -119,14 +127,45 @@ class Removals:
             return False
         if tier.pending is not None and any(segment.id == tier.pending.segment.id for segment in segments):
             tier.pending = None  # A later upload needs another id, because this deletion may be late.
-        fresh = (segment for segment in segments if remote.state_of(segment.id) is not SegmentState.DELETE_STARTED)
         if marks := [segment for segment in segments if segment.is_mark]:
             await self.forget(name, marks)
-        elif marks := [segment.mark() for segment in fresh if not remote.is_marked(segment) and not _is_replaced(copy.led, remote, segment)]:
-            await archive.topic.append(name, [records.added(name, mark, broker_id=archive.settings.node_id, has_aborted=False) for mark in marks])
-        else:
-            await self.remove(name, segments, is_allowed=lambda: self.needless(tier, archive.topic.catalog.of(name), segments) == segments)
+            return True
+
+        def is_allowed() -> bool:
+            return self.needless(tier, archive.topic.catalog.of(name), segments) == segments
+
+        fresh = (segment for segment in segments if remote.state_of(segment.id) is not SegmentState.DELETE_STARTED)
+        given_up = [segment for segment in fresh if not _is_replaced(copy.led, remote, segment)]
+        if not all(map(remote.is_marked, given_up)):
+            await self.mark(name, given_up)
+            return True
+        if given_up:
+            await self._confirm_off(name)
+        if is_allowed():
+            await self.remove(name, segments, is_allowed=is_allowed)
         return True
+
+    async def _confirm_off(self, name: RemoteName) -> None:
+        """Return if the active controller knows the topic as not tiered. Raises StoreError.
+
+        Any controller answers DescribeConfigs, even one that lags. So this validates a change that is refused for a tiered topic.
+        """
+        configs = [
+            {"name": key, "config_operation": Operation.SET, "value": "false"} for key in ("remote.storage.enable", "remote.log.delete.on.disable")
+        ]
+        fields = {"resources": [{"resource_type": RESOURCE_TOPIC, "resource_name": name.topic, "configs": configs}], "validate_only": True}
+        try:
+            (result,) = (await self._controller.request(ApiKey.INCREMENTAL_ALTER_CONFIGS, fields, timeout_ms=CONFIRM_TIMEOUT_MS)).responses
+            if result.error_code:
+                raise error_for(result.error_code)
+        except ApiError as error:
+            raise StoreError(f"the controller has not confirmed that tiering is off for {name.topic}: {error}") from None
+
+    async def mark(self, name: RemoteName, segments: Sequence[RemoteSegment]) -> None:
+        """Mark at most SEGMENTS_PER_STEP segments, so that they go when other segments have their records. Raises StoreError."""
+        remote, node_id = self._archive.topic.catalog.of(name), self._archive.settings.node_id
+        if marks := [segment.mark() for segment in segments if not remote.is_marked(segment)]:
+            await self._archive.topic.append(name, [records.added(name, mark, broker_id=node_id, has_aborted=False) for mark in marks])
 
     async def remove(self, name: RemoteName, segments: Sequence[RemoteSegment], *, is_allowed: Callable[[], bool] = lambda: True) -> None:
         """Delete at most SEGMENTS_PER_STEP segments. No broker chooses them for a read once their objects begin to go. Raises StoreError."""

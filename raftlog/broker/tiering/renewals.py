@@ -15,7 +15,7 @@ from typing import Final
 from raftlog.broker.cluster.controller_channel import ControllerRequests
 from raftlog.broker.cluster.metadata import MetadataFollower
 from raftlog.broker.tiering.archive import Archive
-from raftlog.broker.tiering.checks import lacking, sizes_below
+from raftlog.broker.tiering.checks import has_records, lacking, sizes_below
 from raftlog.broker.tiering.claim import WAIT_PERIODS, Refused
 from raftlog.broker.tiering.removals import SEGMENTS_PER_STEP, Removals, some_segments
 from raftlog.broker.tiering.requests import Requests, request_of
@@ -28,6 +28,7 @@ from raftlog.core.tiering import takes
 from raftlog.core.tiering.envelope import pack
 from raftlog.core.tiering.objects import topic_of
 from raftlog.core.tiering.owners import MISSING, NEW, NOT_FOUND, TAKE, Link, Token, generation_of, has_claimed, link_key, refusal, tokens_of
+from raftlog.core.tiering.segments import RemoteSegment
 from raftlog.core.tiering.takes import Take, take_key
 from raftlog.errors import ApiError, RequestTimedOut, StoreError, error_for
 from raftlog.ids import BrokerEpoch, TopicId
@@ -183,18 +184,28 @@ class Renewals:
         await self._add(token, former_ids=owner.former_ids, taken=(*owner.takes, token), period_ms=0)
 
     async def _forget_missing(self) -> None:
-        """Take the segments that the store lacks out of the catalog, so that leaders upload the records that they still have."""
+        """Take the segments that the store lacks out of the catalog, so that leaders upload the records that they still have.
+
+        One whose `.log` is whole may be the only place of its records, so it is only marked. That comes last, because a marked segment
+        is deleted as soon as the catalog has others in its place.
+        """
         archive = self._archive
         known = [(remote.name, list(remote.finished)) for remote in (await archive.topic.sync()).partitions.values()]
         sizes = await sizes_below(archive, "")
         if link_key(0) not in sizes:
             raise archive.claim.refused(NOT_FOUND)
         for name, segments in known:
+            kept: list[RemoteSegment] = []
             for start in range(0, len(segments), SEGMENTS_PER_STEP):
-                if missing := await lacking(archive, name, segments[start : start + SEGMENTS_PER_STEP], sizes):
+                missing: list[RemoteSegment] = []
+                for segment in await lacking(archive, name, segments[start : start + SEGMENTS_PER_STEP], sizes):
+                    (kept if await has_records(archive, name, segment, sizes) else missing).append(segment)
+                if missing:
                     offsets = missing[0].start_offset, missing[-1].end_offset - 1
                     logger.warning("the archive lacks records of %s between the offsets %d and %d: those on no disk are lost", name, *offsets)
                     await self._removals.forget(name, missing)
+            for start in range(0, len(kept), SEGMENTS_PER_STEP):
+                await self._removals.mark(name, kept[start : start + SEGMENTS_PER_STEP])
 
     async def _add(self, token: Token, *, former_ids: tuple[str, ...], taken: tuple[Token, ...], period_ms: int) -> None:
         """Try to add a link. The next look at the store shows who has won."""

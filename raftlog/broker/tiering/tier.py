@@ -58,6 +58,10 @@ class Tier:
                 self.copied_end = part.end_offset
             await asyncio.sleep(0)
 
+    def is_current(self, catalog: Catalog) -> bool:
+        """Return True if nothing has happened since the last `update` that could move `copied_end` back."""
+        return self._basis == self._state(catalog.of(self.name))
+
     def is_pending(self, leading: LeaderState | None) -> bool:
         """Return True if the upload that has failed is still the next one."""
         segment = None if self.pending is None or self.pending_for is not leading else self.pending.segment
@@ -88,7 +92,7 @@ class Tier:
     def may_trim(self, catalog: Catalog, *, now_ms: int) -> bool:
         """Return True if the first local segment is complete in the archive, and may be too old or too much. `now_ms` is wall time."""
         log = self.partition.log
-        if len(log.segments) < 2 or log.is_copied or not log.config.remote_storage_enable or self._basis != self._state(catalog.of(self.name)):
+        if len(log.segments) < 2 or log.is_copied or not log.config.remote_storage_enable or not self.is_current(catalog):
             return False
         return log.segments.bases[1] <= min(self.copied_end, log.flusher.recovery_point) and is_beyond_local(log, now_ms=now_ms)
 

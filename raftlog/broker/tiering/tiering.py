@@ -92,7 +92,7 @@ class Tiering:
         self.uploads = Uploads(self.archive, self.files, schemas.wait)
         self.copies = Copies(self.archive, replicas, self._tiers, schemas, self._disk_failed)
         self.progress = ProgressWriter(self.archive, replicas, self.copies)
-        self.removals = Removals(self.archive, replicas, self.copies)
+        self.removals = Removals(self.archive, replicas, self.copies, controller)
         self.keeper = Keeper(self.archive, self.removals, metadata, controller)
         self._replicas = replicas
         self._metadata = metadata

@@ -3,8 +3,8 @@
 Segments may overlap, and after an unclean election some have records that the log never had. So a record is looked up by its offset
 and its leader epoch: two records with the same offset and epoch are the same.
 
-A segment is *marked* before it is deleted for a reason that may end. It can still be read, but nothing relies on it any more. Its mark is
-an empty segment with the inverted id, whose upload never finishes. So Kafka can read it, and deletes it in time.
+A segment is *marked* before it is deleted for a reason that may end, or if only its `.log` is whole. It can still be read, but nothing
+relies on it any more. Its mark is an empty segment with the inverted id, whose upload never finishes. So Kafka can read it, and deletes it in time.
 """
 
 from __future__ import annotations
