@@ -5,6 +5,7 @@ aside.py       reads and discards set-aside records     restoring.py   writes th
 disks.py       finds lost disks, and accepts new ones   recovery.py    recovers a lost metadata quorum
 migration.py   examines a node for the other system     unpacking.py   unpacks batches up to a limit
 plugin_settings.py   translates the settings of the archive for migration.py
+tiered_gaps.py       finds the records that Kafka would delete without uploading them, for migration.py
 
 `raftlog.local` has the functions that start from a node's .properties file.
 """

@@ -24,6 +24,7 @@ from raftlog.core.metadata import records as r
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.core.metadata.replay import apply_batch
 from raftlog.datadir import plugin_settings
+from raftlog.datadir.tiered_gaps import tiered_gaps
 from raftlog.errors import ApiError, ConfigError, RaftlogError
 from raftlog.ids import CLAIM_CONFIG_PREFIX, METADATA_TOPIC
 from raftlog.protocol.batches import decode_batch
@@ -98,12 +99,16 @@ def to_kafka(config: Path) -> Examined:
     own = sorted(name for name in texts if name.startswith(OWN_SETTINGS) and name not in plugin_settings.TRANSLATED)
     left_out = [f"these settings have no meaning in Kafka, so they are left out: {', '.join(own)}"] if own else []
     in_files = (*_commas(settings), *_small_segments(settings, image), *_outdated_vote(settings, image), *_open_transaction(settings))
+    try:
+        gaps, later_gaps = tiered_gaps(_directories(settings), settings, image) if settings.archive_url else ([], [])
+    except OSError as error:
+        raise CannotMigrate(f"{error.filename} can't be read: {error.strerror}") from None
     return Examined(
         cluster_id=identity.cluster_id,
         node_id=identity.node_id,
         directories=_directories(settings),
-        obstacles=(*in_files, *tiering.obstacles),
-        notes=(*left_out, *tiering.notes),
+        obstacles=(*in_files, *tiering.obstacles, *gaps),
+        notes=(*left_out, *tiering.notes, *later_gaps),
         settings=converted,
         text=in_ascii(edit_properties(_text(config), dict.fromkeys(texts) | converted)),
     )

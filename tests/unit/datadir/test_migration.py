@@ -11,6 +11,7 @@ import random
 import sys
 from collections.abc import AsyncIterator, Mapping
 from pathlib import Path
+from typing import Any
 from uuid import UUID
 
 import pytest
@@ -18,17 +19,22 @@ from raftlog_cli.main import run
 
 from raftlog.config.loading import load
 from raftlog.core.metadata import records as r
+from raftlog.core.tiering import records as remote
+from raftlog.core.tiering.catalog import SNAPSHOT_FILE, Catalog
+from raftlog.core.tiering.segments import RemoteName, RemoteSegment, SegmentState
 from raftlog.datadir import plugin_settings
 from raftlog.environment import Environment, SystemClock
 from raftlog.ids import REMOTE_METADATA_TOPIC
 from raftlog.local.node_files import read_properties
 from raftlog.local.ports import free_ports
 from raftlog.network.listener import OsNetwork
+from raftlog.protocol.batches import Record, encode_batch
 from raftlog.quorum.disk.journal import KIND_NO_OP, Journal
 from raftlog.quorum.disk.snapshots import encode_snapshot
 from raftlog.quorum.voter_set import VoterSet
 from raftlog.server.node import Node
 from raftlog.slices import at_once
+from raftlog.storage import checkpoints
 from raftlog.storage.files import OsFiles
 
 CLUSTER_ID = "MkU3OEVBNTcwNTJENDM2Qg"
@@ -284,3 +290,60 @@ def test_kafka_cannot_read_a_long_name_in_a_directory(
         assert "more than 232 characters" in refusal(tmp_path / "node", "to-kafka", capsys)
     else:
         assert run(["migrate", "to-kafka", str(tmp_path / "node")]) == 0
+
+
+def with_deleted_segment(data: Path, *, again_end: int = 0, start_offset: int = 0, epochs: str = "1\n0 0", has_snapshot: bool = True) -> None:
+    """Give a node the partition t-0, whose offsets below 10 were tiered and deleted, and whose offsets below `again_end` are tiered again."""
+    name, news = RemoteName("t", UUID(int=7), 0), []
+    for end_offset, last in [(10, SegmentState.DELETE_FINISHED), *([(again_end, SegmentState.COPY_FINISHED)] if again_end else [])]:
+        segment = RemoteSegment(bytes([last]) * 16, 0, end_offset, 100, 0, 0, ((0, 0),))
+        news.append(remote.added(name, segment, broker_id=1, has_aborted=False))
+        news += [remote.updated(name, segment, SegmentState(state), broker_id=1, now_ms=0) for state in range(1, last + 1)]
+    batch = bytes(encode_batch([Record(number, 0, None, remote.encode(record)) for number, record in enumerate(news)]))
+    if has_snapshot:
+        at_once((catalog := Catalog()).read(0, batch, ignored=print))
+        (data / SNAPSHOT_FILE).write_bytes(at_once(catalog.to_snapshot()))
+    else:
+        (data / SNAPSHOT_FILE).write_bytes(b"damaged")
+        (data / f"{REMOTE_METADATA_TOPIC}-0").mkdir()
+        (data / f"{REMOTE_METADATA_TOPIC}-0" / f"{0:020d}.log").write_bytes(batch + bytes(100))
+    (data / "t-0").mkdir()
+    (data / "t-0" / f"{0:020d}.log").touch()
+    (data / "t-0" / checkpoints.PARTITION_METADATA).write_bytes(checkpoints.format_partition_metadata(name.topic_id))
+    (data / "t-0" / checkpoints.LEADER_EPOCHS).write_bytes(f"0\n{epochs}\n".encode())
+    (data / checkpoints.LOG_STARTS).write_bytes(f"0\n1\nt 0 {start_offset}\n".encode())
+
+
+@pytest.mark.parametrize(
+    ("state", "last_offset"),
+    [
+        ({}, 9),
+        ({"has_snapshot": False}, 9),
+        ({"again_end": 9}, 9),
+        ({"again_end": 10}, None),
+        ({"start_offset": 10}, None),
+        ({"epochs": "2\n0 0\n1 6"}, 5),  # An unclean election has cut the epoch short.
+    ],
+)
+def test_kafka_would_not_upload_records_again(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], state: dict[str, Any], last_offset: int | None
+) -> None:
+    prepare(tmp_path / "node", archive_url=tmp_path.as_posix())
+    with_metadata(tmp_path / "node", *TIERED_TOPIC)
+    with_deleted_segment(tmp_path / "node" / "data", **state)
+    if last_offset is None:
+        assert run(["migrate", "to-kafka", str(tmp_path / "node")]) == 0
+        assert "topic t " not in capsys.readouterr().out
+    else:
+        assert f"shows at least {last_offset} in partition 0" in refusal(tmp_path / "node", "to-kafka", capsys)
+
+
+@pytest.mark.parametrize("known", [TIERED_TOPIC[:1], ()], ids=["not tiered", "unknown"])
+def test_a_note_names_a_topic_that_kafka_must_not_tier(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], known: tuple[r.MetadataRecord, ...]
+) -> None:
+    prepare(tmp_path / "node", archive_url=tmp_path.as_posix())
+    with_metadata(tmp_path / "node", *known)
+    with_deleted_segment(tmp_path / "node" / "data")
+    assert run(["migrate", "to-kafka", str(tmp_path / "node")]) == 0
+    assert "note: topic t has local records whose remote segments were deleted" in capsys.readouterr().out

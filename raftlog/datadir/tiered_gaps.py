@@ -1,0 +1,90 @@
+"""Finds local records that Apache Kafka would delete without uploading them, for `migration.py`.
+
+Kafka continues after the highest offset that was ever tiered, even if that segment was deleted since, as when tiering was switched off.
+Source: Kafka's RemoteLogLeaderEpochState.
+"""
+
+from __future__ import annotations
+
+import os
+from collections import defaultdict
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+
+from raftlog.config.node import Settings
+from raftlog.config.topic import TopicConfig
+from raftlog.core.log.epochs import EpochCache
+from raftlog.core.metadata.image import MetadataImage
+from raftlog.core.tiering.catalog import SNAPSHOT_FILE, Catalog
+from raftlog.core.tiering.segments import RemoteName
+from raftlog.datadir.stored import PartitionFiles, partitions_in
+from raftlog.errors import CorruptMessage
+from raftlog.ids import REMOTE_METADATA_TOPIC, Offset, TopicName, TopicPartition
+from raftlog.slices import at_once
+from raftlog.storage import checkpoints
+from raftlog.storage.files import OsFiles
+from raftlog.text.shell import shell_command
+
+
+def tiered_gaps(directories: Sequence[str], settings: Settings, image: MetadataImage) -> tuple[list[str], list[str]]:
+    """Return the obstacles, and the notes on topics that are not known to be uploaded now. Raises OSError, StorageError."""
+    obstacles, notes = [], []
+    for topic, ends in sorted(_gap_ends(directories).items()):
+        where = ", ".join(f"{end_offset - 1} in partition {index}" for index, end_offset in sorted(ends.items()))
+        problem = f"topic {topic} has local records whose remote segments were deleted, and Kafka never uploads those again"
+        command = shell_command("raftlog", "offsets", "--at", "latest-tiered", names=[topic])
+        remedy = f"wait until `{command}` shows at least {where}, and stop the cluster"
+        config = TopicConfig.resolve(settings, image.topic_configs(topic))
+        if topic not in image.topics:  # Only a controller has the configs.
+            notes.append(
+                f"{problem}. If the topic is tiered, now or later, Kafka deletes them. To avoid that, start raftlog, let it tier the topic, {remedy}"
+            )
+        elif config.remote_storage_enable and not config.remote_log_copy_disable:
+            obstacles.append(f"{problem}, but deletes them: start raftlog again, {remedy}")
+        else:
+            danger = "If you switch the topic's uploads on under Kafka, Kafka deletes them"
+            notes.append(f"{problem}. {danger}. If you need tiering, start raftlog, switch it on there, {remedy}")
+    return obstacles, notes
+
+
+def _gap_ends(directories: Sequence[str]) -> dict[TopicName, dict[int, Offset]]:
+    """Return where Kafka would continue each partition that has earlier records on this node and in no remote segment."""
+    files = OsFiles()
+    logs = {directory: [log for log in partitions_in(Path(directory)) if log.segments and not log.is_stray] for directory in directories}
+    catalog = _catalog(files, directories, [log for some in logs.values() for log in some if log.topic == REMOTE_METADATA_TOPIC])
+    topics = {name.topic for name, remote in catalog.partitions.items() if remote.deleted_ends}
+    found: dict[TopicName, dict[int, Offset]] = defaultdict(dict)
+    for directory, some in logs.items():
+        starts = checkpoints.OffsetCheckpoints(files, directory).read(checkpoints.LOG_STARTS) if topics else {}
+        for log in some:
+            paths = f"{log.path}/{checkpoints.PARTITION_METADATA}", f"{log.path}/{checkpoints.LEADER_EPOCHS}"
+            if log.topic not in topics or not all(map(files.exists, paths)):
+                continue
+            remote = catalog.of(RemoteName(log.topic, checkpoints.read(files, paths[0], checkpoints.parse_partition_metadata), _index(log)))
+            epochs = checkpoints.read(files, paths[1], EpochCache.from_text)
+            bases = (int(stem) for segment in log.segments if (stem := Path(segment.path).stem).isdecimal())
+            start_offset = max(min(bases, default=0), starts.get(TopicPartition(log.topic, _index(log)), 0))
+            end_offset = max((min(end, epochs.end_offset_for(epoch, end)[1]) for epoch, end in remote.deleted_ends.items()), default=0)
+            parts = remote.parts_from(start_offset, epochs, end_offset=end_offset)
+            if max((part.end_offset for part in parts), default=start_offset) < end_offset:
+                found[log.topic][_index(log)] = end_offset
+    return found
+
+
+def _catalog(files: OsFiles, directories: Sequence[str], logs: Sequence[PartitionFiles]) -> Catalog:
+    """Return the broker's snapshot, with the later records in its replicas of `__remote_log_metadata`. After a crash the snapshot is old."""
+    snapshots = [Catalog()]
+    for path in filter(os.path.exists, (f"{directory}/{SNAPSHOT_FILE}" for directory in directories)):
+        with suppress(ValueError):
+            snapshots.append(at_once(Catalog.from_snapshot(files.read(path))))
+    catalog = max(snapshots, key=lambda each: each.record_count)
+    for log in logs:
+        for segment in log.segments:
+            with suppress(CorruptMessage):  # A crash may have left a part of a batch.
+                at_once(catalog.read(_index(log), files.read(segment.path), ignored=lambda _offset, _error: None))
+    return catalog
+
+
+def _index(log: PartitionFiles) -> int:
+    return int(log.name.rpartition("-")[2])
