@@ -16,6 +16,8 @@ import pytest
 from confluent_kafka import Producer
 
 from raftlog import Admin
+from raftlog.broker.tiering.claim import Refused
+from raftlog.broker.tiering.progress import REPORTING
 from raftlog.broker.tiering.renewals import CLAIMING
 from raftlog.broker.tiering.tiering import Tiering
 from raftlog.storage.archived_cluster import read_deleted, read_owner, read_state, take_over
@@ -136,7 +138,11 @@ def test_after_a_takeover_the_old_cluster_serves_but_leaves_the_archive_alone(pl
         produce(cluster)
         assert len(cluster.records("orders", count=120)) == 120
         admin.alter_configs("topic", "orders", configs={"retention.ms": "1"})
-        eventually(lambda: "deleting from the archive" in tiering(cluster).archive.problems)
+        eventually(lambda: admin.describe_offsets("orders")["orders", 0].start_offset >= 60)
+        eventually(lambda: REPORTING in tiering(cluster).archive.problems)  # No deletion begins before a report has the new start.
+        (tier,) = tiering(cluster).tiers
+        with pytest.raises(Refused):
+            cluster.call(tiering(cluster).removals.remove_needless(tier))
         assert files(place, "orders-*/*/*") == before
 
 
