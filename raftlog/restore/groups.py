@@ -185,12 +185,18 @@ def _values_before(copy: Copy, rewinds: Mapping[ProducerId, Rewind], undone: Map
         return values
     first_offset = min(header.base_offset for header in undone.values())
 
-    def is_later(header: BatchHeader, batch: bytes | memoryview) -> bool:
-        if header.is_transactional or header.base_offset < first_offset:
-            return False
-        return any(key in undone and undone[key].base_offset < header.base_offset for key in _keys(batch))
+    def is_later(record: Record) -> bool:
+        found = codec.decode(record.key or b"", None)
+        first = None if found is None else undone.get((type(found.key), found.key))
+        return first is not None and first.base_offset < record.offset
 
-    earlier = _newest(b"".join(each[1] for each in iterate_batches(part) if not is_later(*each)) for part in _aborting(copy, rewinds))
+    def without_later(header: BatchHeader, batch: bytes | memoryview) -> bytes | memoryview:
+        if header.is_transactional or header.base_offset < first_offset:
+            return batch
+        kept = (record for record in iterate_records(batch) if not is_later(record))
+        return b"".join(record.offset.to_bytes(8) + encode_batch([Record(0, 0, record.key, record.value)])[8:] for record in kept)
+
+    earlier = _newest(b"".join(without_later(*each) for each in iterate_batches(part)) for part in _aborting(copy, rewinds))
     for key in undone:
         value, before = values.get(key), earlier.get(key)
         if before is None:

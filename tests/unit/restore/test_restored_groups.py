@@ -143,6 +143,15 @@ def test_a_later_commit_outside_a_transaction_does_not_skip_the_lost_input(later
     assert groups.moved_groups == ([MovedGroup("g", "orders", 0, later, 10, "transaction")] if later > 10 else [])
 
 
+def test_one_commit_is_later_for_one_partition_and_earlier_for_another() -> None:
+    records = (CoordinatorRecord(OffsetKey("g", "orders", index), OffsetValue(offset, 3, "", 5)) for index, offset in enumerate((20, 50)))
+    both = encode_batch([Record(index, 0, *codec.encode(record)) for index, record in enumerate(records)])
+    first = log(commit(10), commit(20, producer_id=1), marker(1, time_ms=20), both)
+    second = log(commit(60, partition=1, producer_id=1), marker(1, time_ms=30), start_offset=5)
+    groups = restore_groups([[*first, *second]], [], ENDS, {1: Rewind(0, 15)}, now_ms=NOW_MS)
+    assert {key[1]: value.offset for key, value in loaded(groups).offsets.of_group("g").items()} == {0: 10, 1: 50}
+
+
 def test_a_later_commit_outside_a_transaction_is_no_earlier_offset_and_a_deletion_stays() -> None:
     batches, rewinds = (commit(20, producer_id=1), marker(1, time_ms=20), commit(21)), {1: Rewind(0, 15)}
     assert restore_groups([log(*batches)], [], ENDS, rewinds, now_ms=NOW_MS).moved_groups == [MovedGroup("g", "orders", 0, 21, 0, "transaction")]
