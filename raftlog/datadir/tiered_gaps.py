@@ -53,7 +53,7 @@ def _gap_ends(directories: Sequence[str]) -> dict[TopicName, dict[int, Offset]]:
     files = OsFiles()
     logs = {directory: [log for log in partitions_in(Path(directory)) if log.segments and not log.is_stray] for directory in directories}
     catalog = _catalog(files, directories, [log for some in logs.values() for log in some if log.topic == REMOTE_METADATA_TOPIC])
-    topics = {name.topic for name, remote in catalog.partitions.items() if remote.deleted_ends}
+    topics = {name.topic for name, remote in catalog.partitions.items() if remote.deleted_ends or remote.mark_count}
     found: dict[TopicName, dict[int, Offset]] = defaultdict(dict)
     for directory, some in logs.items():
         starts = checkpoints.OffsetCheckpoints(files, directory).read(checkpoints.LOG_STARTS) if topics else {}
@@ -65,8 +65,10 @@ def _gap_ends(directories: Sequence[str]) -> dict[TopicName, dict[int, Offset]]:
             epochs = checkpoints.read(files, paths[1], EpochCache.from_text)
             bases = (int(stem) for segment in log.segments if (stem := Path(segment.path).stem).isdecimal())
             start_offset = max(min(bases, default=0), starts.get(TopicPartition(log.topic, _index(log)), 0))
-            end_offset = max((min(end, epochs.end_offset_for(epoch, end)[1]) for epoch, end in remote.deleted_ends.items()), default=0)
-            parts = remote.parts_from(start_offset, epochs, end_offset=end_offset)
+            marked = filter(remote.is_marked, remote.finished)
+            ends = [*remote.deleted_ends.items(), *((each.epochs[-1][0], each.end_offset) for each in marked)]
+            end_offset = max((min(end, epochs.end_offset_for(epoch, end)[1]) for epoch, end in ends), default=0)
+            parts = remote.parts_from(start_offset, epochs, end_offset=remote.end_offset_max, is_whole=True)
             if max((part.end_offset for part in parts), default=start_offset) < end_offset:
                 found[log.topic][_index(log)] = end_offset
     return found

@@ -69,6 +69,8 @@ class Catalog:
     def read(self, index: int, batches: Buffer, *, ignored: Callable[[Offset, ValueError], None]) -> Generator[None]:
         """Replay the new records of a partition of the topic. Works in slices, and may be stopped after each. Raises CorruptMessage."""
         for header, batch in iterate_batches(batches):
+            if header.end_offset < self.positions.get(index, Position()).offset:
+                continue
             for record in () if header.is_control else iterate_records(batch):
                 if record.offset >= self.positions.get(index, Position()).offset and record.value is not None:
                     try:

@@ -292,13 +292,17 @@ def test_kafka_cannot_read_a_long_name_in_a_directory(
         assert run(["migrate", "to-kafka", str(tmp_path / "node")]) == 0
 
 
-def with_deleted_segment(data: Path, *, again_end: int = 0, start_offset: int = 0, epochs: str = "1\n0 0", has_snapshot: bool = True) -> None:
+def with_deleted_segment(
+    data: Path, *, again_end: int = 0, start_offset: int = 0, epochs: str = "1\n0 0", has_snapshot: bool = True, is_marked: bool = False
+) -> None:
     """Give a node the partition t-0, whose offsets below 10 were tiered and deleted, and whose offsets below `again_end` are tiered again."""
     name, news = RemoteName("t", UUID(int=7), 0), []
     for end_offset, last in [(10, SegmentState.DELETE_FINISHED), *([(again_end, SegmentState.COPY_FINISHED)] if again_end else [])]:
         segment = RemoteSegment(bytes([last]) * 16, 0, end_offset, 100, 0, 0, ((0, 0),))
         news.append(remote.added(name, segment, broker_id=1, has_aborted=False))
         news += [remote.updated(name, segment, SegmentState(state), broker_id=1, now_ms=0) for state in range(1, last + 1)]
+    if is_marked:
+        news.append(remote.added(name, segment.mark(), broker_id=1, has_aborted=False))
     batch = bytes(encode_batch([Record(number, 0, None, remote.encode(record)) for number, record in enumerate(news)]))
     if has_snapshot:
         at_once((catalog := Catalog()).read(0, batch, ignored=print))
@@ -321,6 +325,7 @@ def with_deleted_segment(data: Path, *, again_end: int = 0, start_offset: int = 
         ({"has_snapshot": False}, 9),
         ({"again_end": 9}, 9),
         ({"again_end": 10}, None),
+        ({"again_end": 12, "is_marked": True}, 11),
         ({"start_offset": 10}, None),
         ({"epochs": "2\n0 0\n1 6"}, 5),  # An unclean election has cut the epoch short.
     ],

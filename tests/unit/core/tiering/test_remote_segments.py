@@ -14,6 +14,7 @@ from raftlog.core.tiering.objects import Indexes, Manifest, encode_objects
 from raftlog.core.tiering.retention import start_after_deletions, start_after_retention
 from raftlog.core.tiering.segments import RemoteName, RemotePartition, RemoteSegment, SegmentState
 from raftlog.core.tiering.waiting import Waiting
+from raftlog.protocol.batches import Record, encode_batch
 from raftlog.slices import at_once
 from tests.seeds import seeds
 from tests.unit.storage.storage_helpers import config_of
@@ -184,3 +185,10 @@ def test_the_end_of_the_archive_is_found_without_a_search(monkeypatch: pytest.Mo
     remote = holding(segment_of(history, 0, 20), *(segment_of(history, start, start + 1) for start in range(20, 30)))
     monkeypatch.delattr(RemotePartition, "reaching")
     assert remote.part_at(30, epochs_of(history), end_offset=END, is_whole=True) is None
+
+
+def test_batches_that_the_catalog_has_passed_do_not_move_it_back() -> None:
+    catalog, batch = Catalog(), encode_batch([Record(0, 0, None, None)])
+    for offset in (5, 0):
+        at_once(catalog.read(0, offset.to_bytes(8) + batch[8:], ignored=print))
+    assert catalog.positions[0].offset == 6
