@@ -16,6 +16,7 @@ from raftlog.core.tiering.segments import SegmentState
 from raftlog.errors import StoreError
 from raftlog.testing.simulation.memory_store import StoreFault
 from tests.seeds import seeds
+from tests.simulation.cluster.tiering import scenes
 from tests.simulation.cluster.tiering.scenes import TOPIC, Scene, on_stage
 from tests.simulation.cluster.tiering.switching import Switching
 from tests.simulation.test_archive_histories import PLAIN, SETTLED_S, backup_of, records_of, take
@@ -189,6 +190,58 @@ async def test_a_copy_stays_while_the_store_lacks_a_segment_that_replaces_it(sce
         scene.store.objects[key] = whole
     await scene.until(lambda: not keys(scene, "") and not scene.tiering().archive.problems)
     assert records_of(await backup_of(scene)) == scene.written
+
+
+@pytest.mark.parametrize("suffix", [".log", ".rsm-manifest"])
+@on_stage()
+async def test_take_keeps_a_copy_that_is_the_only_place_of_records(scene: Scene, suffix: str) -> None:
+    await scene.create(**PLAIN)
+    await scene.write(9)
+    await until_copied(scene)
+    await scene.configure(**ON)
+    await scene.until_remote()
+    del scene.store.objects[scene.keys(suffix)[1]]
+    await take(scene)
+    await asyncio.sleep(3 * GRACE_S)
+    assert records_of(await backup_of(scene)) == scene.written
+
+
+@on_stage(3)
+async def test_a_follower_with_records_that_the_archive_lacks_asks_to_lead(scene: Scene) -> None:
+    await archived(scene, 2, 3)
+    await scene.cluster.stop(3)
+    await scene.configure(**ON)
+    await scene.until_remote(2)
+    del scene.store.objects[scene.keys(".log")[1]]
+    await scene.start(3)
+    await take(scene)
+    problems = scene.tiering(3).archive.problems
+    await scene.until(lambda: any("Let broker 3 lead" in text for text in problems.values()))
+    await scene.move_to(3, 2)
+    await scene.until_remote(3)
+    await scene.until(lambda: not problems)
+    assert records_of(await backup_of(scene)) == scene.written
+
+
+def test_a_controller_that_was_replaced_does_not_confirm_that_tiering_is_off(monkeypatch: pytest.MonkeyPatch) -> None:
+    @on_stage(3)
+    async def play(scene: Scene) -> None:
+        cluster = scene.cluster
+        await scene.create(**OFF, local_retention_bytes=-2)
+        await asyncio.sleep(5)  # A validation waits for the changes before it.
+        old = next(node_id for node_id, node in cluster.nodes.items() if node.is_active_controller)
+        others = [node_id for node_id in cluster.node_ids if node_id != old]
+        for node_id in others:
+            cluster.network.cut(old, node_id)
+            cluster.network.cut(node_id, old)
+        await scene.until(lambda: any(cluster.nodes[node_id].is_active_controller for node_id in others))
+        assert cluster.nodes[old].is_active_controller
+        with pytest.raises(StoreError, match="has not confirmed"):
+            await scene.tiering(old).removals._confirm_off(mock.Mock(topic=TOPIC))
+
+    real = scenes.FragileCluster
+    monkeypatch.setattr(scenes, "FragileCluster", lambda **options: real(**options | {"voters": 3}))
+    play()
 
 
 @on_stage()

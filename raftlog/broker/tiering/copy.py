@@ -394,7 +394,7 @@ class Copy:
         """Look in the store for the next remote segments that replace the copy. If the catalog has a gap, the grace time begins again."""
         archive, led, log = self._archive, self.led, self.led.partition.log
         remote = (await archive.topic.sync()).of(led.name)
-        self._checked_end = max(self._checked_end, log.earliest_offset, log.log_start_offset if led.head is None else led.head.start_offset)
+        self._checked_end = max(self._checked_end, log.earliest_offset, 0 if led.head is None else led.head.start_offset)
         for _ in range(CHECKS_PER_STEP):
             if not self._needs_check():
                 return

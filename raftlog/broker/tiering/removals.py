@@ -154,10 +154,12 @@ class Removals:
             {"name": key, "config_operation": Operation.SET, "value": "false"} for key in ("remote.storage.enable", "remote.log.delete.on.disable")
         ]
         fields = {"resources": [{"resource_type": RESOURCE_TOPIC, "resource_name": name.topic, "configs": configs}], "validate_only": True}
+        nothing = {"resources": [{"resource_type": RESOURCE_TOPIC, "resource_name": name.topic, "configs": []}], "validate_only": False}
         try:
-            (result,) = (await self._controller.request(ApiKey.INCREMENTAL_ALTER_CONFIGS, fields, timeout_ms=CONFIRM_TIMEOUT_MS)).responses
-            if result.error_code:
-                raise error_for(result.error_code)
+            for each in (nothing, fields):  # A controller that was replaced can validate a change, but can't commit an empty one.
+                (result,) = (await self._controller.request(ApiKey.INCREMENTAL_ALTER_CONFIGS, each, timeout_ms=CONFIRM_TIMEOUT_MS)).responses
+                if result.error_code:
+                    raise error_for(result.error_code)
         except ApiError as error:
             raise StoreError(f"the controller has not confirmed that tiering is off for {name.topic}: {error}") from None
 

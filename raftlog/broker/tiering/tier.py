@@ -96,6 +96,14 @@ class Tier:
             return False
         return log.segments.bases[1] <= min(self.copied_end, log.flusher.recovery_point) and is_beyond_local(log, now_ms=now_ms)
 
+    def is_blocked(self, catalog: Catalog, *, now_ms: int) -> bool:
+        """Return True if this follower keeps its first segment because the archive has a gap there."""
+        log = self.partition.log
+        if self.partition.leading is not None or len(log.segments) < 2 or not log.config.remote_storage_enable or not self.is_current(catalog):
+            return False
+        has_gap = self.copied_end < log.segments.bases[1] and (catalog.of(self.name).next_start(self.copied_end) or 0) >= log.segments.bases[1]
+        return has_gap and is_beyond_local(log, now_ms=now_ms)
+
     def holders_of_oldest(self, catalog: Catalog) -> list[RemoteSegment]:
         """Return the remote segments with the records of the first local one, which `may_trim` allows to go."""
         log = self.partition.log

@@ -225,7 +225,7 @@ class Tiering:
             tier.roll_if_expired(now_ms=clock.trusted_wall_ms())
         for kind, is_due, work in (
             (UPLOADING, self.uploads.due_end(tier) is not None, self.uploads.upload_all),
-            (TRIMMING, tier.may_trim(catalog, now_ms=clock.trusted_wall_ms()), self._trim),
+            (TRIMMING, any(ask(catalog, now_ms=clock.trusted_wall_ms()) for ask in (tier.may_trim, tier.is_blocked)), self._trim),
             (REMOVING, self.removals.needless(tier, catalog.of(tier.name)), self.removals.remove_needless),
             (CHECKING, is_check_due(self.archive, tier, catalog.of(tier.name)), partial(check, self.archive)),
         ):
@@ -255,6 +255,8 @@ class Tiering:
         def is_archived() -> bool:
             return may_trim() and tier.holders_of_oldest(archive.topic.catalog) == checked
 
+        if tier.is_blocked(archive.topic.catalog, now_ms=archive.clock.trusted_wall_ms()):
+            raise Incomplete(f"the archive lacks offset {tier.copied_end} of {tier.name}. Let broker {archive.settings.node_id} lead, which has it")
         checked = None
         while may_trim():
             if not is_archived():
