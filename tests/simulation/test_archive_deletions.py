@@ -14,6 +14,7 @@ from raftlog.core.tiering.progress import PROGRESS
 from raftlog.core.tiering.records import SegmentUpdated
 from raftlog.core.tiering.segments import SegmentState
 from raftlog.errors import StoreError
+from raftlog.protocol.messages import ApiKey
 from raftlog.testing.simulation.memory_store import StoreFault
 from tests.seeds import seeds
 from tests.simulation.cluster.tiering import scenes
@@ -22,6 +23,7 @@ from tests.simulation.cluster.tiering.switching import Switching
 from tests.simulation.test_archive_histories import PLAIN, SETTLED_S, backup_of, records_of, take
 from tests.simulation.test_archived_copies import GRACE_S, INTERVAL_S, keys, newest, until_copied
 
+DAY_MS = 86_400_000
 OFF = {"remote_storage_enable": "false", "remote_log_delete_on_disable": "true"}
 ON = {"remote_storage_enable": "true", "local_retention_bytes": 0}
 
@@ -206,9 +208,13 @@ async def test_take_keeps_a_copy_that_is_the_only_place_of_records(scene: Scene,
     assert records_of(await backup_of(scene)) == scene.written
 
 
+@pytest.mark.parametrize("segment_bytes", [1024, 2000])
 @on_stage(3)
-async def test_a_follower_with_records_that_the_archive_lacks_asks_to_lead(scene: Scene) -> None:
-    await archived(scene, 2, 3)
+async def test_a_follower_with_records_that_the_archive_lacks_asks_to_lead(scene: Scene, segment_bytes: int) -> None:
+    await scene.create(2, 3, local_retention_bytes=-2, segment_bytes=segment_bytes)
+    for _ in range(6):
+        await scene.write(2)
+        await scene.until_uploaded()
     await scene.cluster.stop(3)
     await scene.configure(**ON)
     await scene.until_remote(2)
@@ -221,6 +227,23 @@ async def test_a_follower_with_records_that_the_archive_lacks_asks_to_lead(scene
     await scene.until_remote(3)
     await scene.until(lambda: not problems)
     assert records_of(await backup_of(scene)) == scene.written
+
+
+@on_stage(3, replica_fetch_max_bytes=400)
+async def test_a_follower_that_only_lags_reports_no_gap(scene: Scene) -> None:
+    await scene.create(2, **PLAIN, segment_bytes=8000, follower_replication_throttled_replicas="*")
+    with mock.patch.object(scenes, "T0", scenes.T0 - 2 * DAY_MS):
+        await scene.write(22)
+    await scene.write(20)
+    await scene.configure(remote_storage_enable="true", local_retention_ms=DAY_MS)
+    await scene.until_uploaded()
+    await scene.configure(scenes.BROKER_CONFIGS, "", follower_replication_throttled_rate=200)
+    move = {"name": TOPIC, "partitions": [{"partition_index": 0, "replicas": [2, 3]}]}
+    await scene.ask_anyone(ApiKey.ALTER_PARTITION_REASSIGNMENTS, {"topics": [move], "timeout": 5000})
+    for _ in range(100):
+        await asyncio.sleep(1)
+        assert not scene.tiering(3).archive.problems
+    assert scene.isr() == {2, 3}
 
 
 def test_a_controller_that_was_replaced_does_not_confirm_that_tiering_is_off(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -266,6 +289,20 @@ async def test_a_first_piece_without_a_head_is_deleted_when_tiering_is_switched_
     await scene.configure(**ON)
     scene.store.set_fault(None)
     await scene.until(lambda: not keys(scene, ""))
+
+
+@on_stage()
+async def test_an_upload_that_was_deleted_meanwhile_leaves_no_object(scene: Scene) -> None:
+    await scene.create(local_retention_bytes=-2)
+    scene.store.set_fault(StoreFault.HANGS, only=lambda method, key: method == "put" and key.startswith(TOPIC) and key.endswith(".indexes"))
+    await scene.write(4)
+    await scene.until(lambda: scene.keys(".log"))
+    await scene.configure(**OFF)
+    await scene.until(lambda: not scene.keys(".log"))
+    await asyncio.sleep(1)
+    scene.store.set_fault(None)
+    await asyncio.sleep(SETTLED_S)
+    assert not scene.keys("")
 
 
 @on_stage()

@@ -101,7 +101,8 @@ class Tier:
         log = self.partition.log
         if self.partition.leading is not None or len(log.segments) < 2 or not log.config.remote_storage_enable or not self.is_current(catalog):
             return False
-        has_gap = self.copied_end < log.segments.bases[1] and (catalog.of(self.name).next_start(self.copied_end) or 0) >= log.segments.bases[1]
+        next_start = catalog.of(self.name).next_start(self.copied_end)  # A follower that has not reached it only lags.
+        has_gap = self.copied_end < log.segments.bases[1] and next_start is not None and next_start <= self.partition.high_watermark
         return has_gap and is_beyond_local(log, now_ms=now_ms)
 
     def holders_of_oldest(self, catalog: Catalog) -> list[RemoteSegment]:

@@ -20,7 +20,7 @@ from raftlog.core.log.producers import ProducerStates
 from raftlog.core.tiering import records
 from raftlog.core.tiering.objects import key_of
 from raftlog.core.tiering.segments import SegmentState
-from raftlog.errors import ObjectDamaged, ObjectMissing
+from raftlog.errors import ObjectDamaged, ObjectMissing, StoreError
 from raftlog.ids import Offset
 from raftlog.storage.extracts import Extract, RangeChanged, content_of, extract
 from raftlog.storage.log import Log
@@ -97,6 +97,12 @@ class Uploads:
             )
         except RangeChanged:
             tier.pending = None
+            raise
+        except StoreError:
+            if archive.topic.catalog is known and known.of(tier.name).state_of(segment.id) is None:  # It was deleted during the upload.
+                tier.pending = None  # A later upload needs another id, because this deletion may be late.
+                await archive.claim.confirm()
+                await archive.delete_segments([key_of(tier.name, segment)])
             raise
         finished = records.updated(tier.name, segment, SegmentState.COPY_FINISHED, broker_id=node_id, now_ms=archive.clock.wall_ms())
         catalog = await archive.topic.append(tier.name, [finished])
