@@ -44,6 +44,7 @@ class MemoryStore:
         self.slow_s = 3.0  # The longest delay of SLOW and LATE.
         self.requests: Counter[str] = Counter()  # By the name of the method.
         self.faults: Counter[StoreFault] = Counter()  # The requests that met each fault.
+        self.late_writes: set[str] = set()  # The keys that LATE has written, perhaps after their deletion.
         self.random = random.Random(f"store {seed}")
         self._fault: tuple[StoreFault, float, Callable[[str, str], bool]] | None = None
         self._changed = asyncio.Event()
@@ -95,6 +96,8 @@ class StoreClient:
         if fault is StoreFault.MISSING:
             raise ObjectMissing(f"{key} is missing")
         if fault is StoreFault.LATE and method in ("put", "create", "delete"):  # The timer has no owner, so it outlives the process.
+            if method != "delete":
+                store.late_writes.add(key)
             asyncio.get_running_loop().call_later(store.random.uniform(0, store.slow_s), action, store.objects, None, context=contextvars.Context())
         if fault not in (StoreFault.DOWN, StoreFault.LATE):
             result = action(store.mount_point if fault is StoreFault.EMPTY else store.objects, fault)

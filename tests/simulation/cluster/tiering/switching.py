@@ -73,7 +73,7 @@ class Switching:
         start_offset, restored = scene.log().earliest_offset, await self._check_restore()
         assert await scene.read(start_offset) == scene.written[start_offset:]
         assert (restored.start, restored.end) == (start_offset, len(scene.written))
-        assert not (self._is_off and scene.segments()), "remote segments are left"
+        assert not self._is_off or scene.store.late_writes.issuperset(scene.keys("")), "remote segments are left"
 
     # --- The operator and the faults ---
 
