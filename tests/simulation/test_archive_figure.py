@@ -16,10 +16,10 @@ from raftlog.doctor.checks.archive import archive_notes, check_archive
 from raftlog.doctor.facts import Facts
 from raftlog.protocol.archive_report import LEFT_NOTHING
 from raftlog.slices import at_once
-from raftlog.storage.archived_cluster import take_over
+from raftlog.storage.archived_cluster import read_state, take_over
 from raftlog.testing.simulation.memory_store import StoreFault
 from tests.simulation.cluster.tiering.backup import read_backup
-from tests.simulation.cluster.tiering.scenes import BROKER_CONFIGS, Scene, on_stage
+from tests.simulation.cluster.tiering.scenes import BROKER_CONFIGS, TOPIC, Scene, on_stage
 from tests.simulation.test_archive_histories import backup_of, records_of
 
 BOTH_KINDS = pytest.mark.parametrize("configs", [{"remote_storage_enable": "false"}, {"local_retention_bytes": -2}], ids=["copied", "tiered"])
@@ -134,6 +134,17 @@ async def test_a_broker_says_at_its_stop_what_the_archive_lacks(scene: Scene, co
         await scene.configure(retention_ms=10**10)
     await scene.write(1)
     assert text in await last_words(scene)
+
+
+@on_stage(archive_interval_ms=300_000)
+async def test_the_keeper_writes_the_last_changes_at_its_stop(scene: Scene) -> None:
+    await scene.create()
+    await until_archived(scene)
+    await scene.configure(retention_ms=10**10)
+    assert scene.tiering().keeper.has_urgent_changes
+    assert await last_words(scene) == LEFT_NOTHING
+    state = await read_state(scene.store.client(), notice=pytest.fail)
+    assert state.image.topic_configs(TOPIC)["retention.ms"] == str(10**10)
 
 
 @BOTH_KINDS

@@ -49,6 +49,7 @@ class Keeper:
         self._compared_ms = 0  # When that was last known to be the newest one in the store.
         self._changed_offset = self._urgent_offset = 0  # The images with the last change, and with the last one that can't wait.
         self._changed_ms: int | None = None  # Since when changes have been waiting.
+        self._writing = asyncio.Lock()
 
     @property
     def is_active(self) -> bool:
@@ -84,6 +85,12 @@ class Keeper:
             background.spawn(lasting(self._deleted.run, "looking after deleted topics in the archive"))
             background.spawn(lasting(self._share_snapshots, "copying the snapshot of the remote segments to the archive"))
 
+    async def finish(self) -> None:
+        """Before a clean stop, write the changes that can't wait. Raises StoreError."""
+        if self.has_urgent_changes:
+            async with self._writing:
+                await self._write()
+
     async def _share_snapshots(self) -> None:
         archive, failure_count = self._archive, 0
         while True:
@@ -115,7 +122,8 @@ class Keeper:
                 if not self.is_active:
                     self._written = self._changed_ms = None
                 elif self._is_due() or archive.clock.monotonic_ms() - self._compared_ms >= archive.settings.archive_interval_ms:
-                    rest_ms = await self._write()
+                    async with self._writing:
+                        rest_ms = await self._write()
                 failure_count = 0
                 archive.succeeded(WRITING)
             except Refused:

@@ -153,6 +153,7 @@ class Tiering:
         with suppress(TimeoutError, StoreError):
             async with asyncio.timeout(LAST_PROGRESS_MS / 1000):
                 await self.progress.write()
+                await self.keeper.finish()
         self._leaving.lacks_metadata = self.keeper.has_urgent_changes
 
     async def close(self) -> None:
