@@ -22,7 +22,7 @@ class ArchiveSettings(StreamsSettings):
     """The part of `Settings` about the archive. It extends that about streams groups, since slots allow one base only."""
 
     archive_url: str = setting("", "Where the cluster keeps its archive: a directory, or s3://BUCKET/PREFIX. Default: it has none.")
-    archive_interval_ms: Long = setting(300000, "Records are in the archive within this time.", _CLUSTER_WIDE, minimum=100)
+    archive_interval_ms: Long = setting(300000, "The longest time until a record is in the archive.", _CLUSTER_WIDE, minimum=100)
     archive_read_only: bool = setting(False, "Read the archive, but never write to it or delete from it.")
     archive_claim: str = setting(
         "",
@@ -38,7 +38,7 @@ class ArchiveSettings(StreamsSettings):
         ("_schemas",), "The topics of schema registries, comma-separated. They are archived at once, and before all other records.", _CLUSTER_WIDE
     )
     archive_deleted_topics_retention_ms: Long = setting(
-        604800000, "A deleted topic stays in the archive for this time. -1: for ever.", _CLUSTER_WIDE, minimum=-1
+        604800000, "How long a deleted topic stays in the archive. -1: for ever.", _CLUSTER_WIDE, minimum=-1
     )
 
     log_remote_storage_enable: bool = setting(False, "New topics that are not compacted get remote.storage.enable=true.")
@@ -71,9 +71,9 @@ class ArchiveSettings(StreamsSettings):
     log_remote_copy_lag_bytes: Long = setting(
         -1, "Segments are uploaded earlier if so many bytes follow them. 0: at once. -1: the local retention.", _CLUSTER_WIDE, minimum=-1
     )
-    remote_fetch_max_wait_ms: int = setting(500, "A fetch waits for the archive for this time at most.", _CLUSTER_WIDE, minimum=1)
+    remote_fetch_max_wait_ms: int = setting(500, "The longest time that a fetch waits for the archive.", _CLUSTER_WIDE, minimum=1)
     remote_list_offsets_request_timeout_ms: Long = setting(
-        30000, "A search by time waits for the archive for this time at most.", _CLUSTER_WIDE, minimum=1
+        30000, "The longest time that a search by time waits for the archive.", _CLUSTER_WIDE, minimum=1
     )
     remote_log_manager_task_interval_ms: Long = setting(
         2000, "The time between two looks for segments to upload or to delete. At most a tenth of archive.interval.ms is used.", minimum=1

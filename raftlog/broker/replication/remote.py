@@ -11,7 +11,7 @@ from raftlog.errors import StoreError
 from raftlog.ids import LeaderEpoch, Offset, ProducerId
 from raftlog.storage.timestamps import TimestampOffset
 
-READ_BYTES_MAX: Final = 4 * 2**20  # Of one partition for one fetch, unless a batch is larger.
+READ_BYTES_MAX: Final = 4 * 2**20  # A fetch reads at most this much of one partition, unless a batch is larger.
 
 
 class RemoteRecords(NamedTuple):

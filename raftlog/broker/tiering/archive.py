@@ -109,7 +109,7 @@ class Archive:
             await self.store.put_parts(key + LOG, self._paced(content))
             await self.store.put(key + INDEXES, indexes)
             if (await self.claim.confirm()).generation != generation:  # A restore counts each segment that has a manifest.
-                raise StoreError("the archive was claimed anew during an upload")
+                raise StoreError("the archive was claimed again during an upload")
             await self._require_size(key + LOG, found.segment.size_bytes)
             await self._require_size(key + INDEXES, len(indexes))
             await self.store.put(key + MANIFEST, manifest)

@@ -79,7 +79,7 @@ class Claim:
         return Refused(f"the archive {self._settings.archive_url} {reason}")
 
     async def require_archive(self) -> None:
-        """Return if the store has an archive, whoever owns it. Raises StoreError."""
+        """Raise StoreError unless the store has an archive. It may belong to any cluster."""
         try:
             await self._store.size(link_key(0))
         except ObjectMissing:

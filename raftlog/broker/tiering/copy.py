@@ -260,7 +260,7 @@ class Copy:
         led, log = self.led, self.led.partition.log
         self.strays = head.strays
         if led.name.topic in INTERNAL_TOPICS and head.stamp.generation != self._generation:
-            return  # A restore writes these logs anew.
+            return  # A restore creates these logs itself.
         if is_foreign or not head.is_part_of(log.epochs, start_offset=log.log_start_offset, end_offset=log.log_end_offset):
             if head.pieces:
                 self.strays = (*head.strays, Stray(self._archive.clock.wall_ms(), head.pieces))[-STRAYS_MAX:]

@@ -34,7 +34,7 @@ from raftlog.storage.archived_cluster import note_keys, read_note
 from raftlog.storage.archived_copies import read_reports
 
 PURGING: Final = "deleting the objects of deleted topics from the archive"
-REMEMBERED_MAX: Final = 10_000  # Of further topics that no state had, the archive keeps the objects, but they can't be restored.
+REMEMBERED_MAX: Final = 10_000  # Further deleted topics that were in no state keep their objects, but can't be restored.
 NOTES_AT_ONCE: Final = 8
 KEYS_PER_STEP: Final = 1000
 ITEMS_PER_SLICE: Final = 500

@@ -48,7 +48,7 @@ class Led:
         self.partition = partition
         self.leading = partition.leading
         self.name = remote_name(partition)
-        self.head: Head | None = None  # That of its copy, if it is whole and part of this log.
+        self.head: Head | None = None  # The head of its copy, if the copy is whole and part of this log.
         self.reported_start: Offset = 0  # A restore knows that the records below it were deleted.
         self.committed = Waiting(None)
         self._archive = archive

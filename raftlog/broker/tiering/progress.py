@@ -28,7 +28,7 @@ class ProgressWriter:
         self._copies = copies
         self._writing = asyncio.Lock()
         self._generation = 0
-        self._counters: list[int] = []  # Those of the objects that this broker may have written in this generation, in order.
+        self._counters: list[int] = []  # The counters of the reports that this broker may have written in this generation, in order.
         self._written_ms: int | None = None
 
     async def run(self) -> None:

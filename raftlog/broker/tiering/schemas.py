@@ -31,7 +31,7 @@ class SchemasFirst:
         self._seen: dict[RemoteName, tuple[int, LeaderEpoch, Offset]] = {}  # Where a copy ended, under which owner and which leader.
         self._looking = asyncio.Lock()
         self._begun_count = self._ended_count = 0
-        self._problem: str | None = None  # That of the last look.
+        self._problem: str | None = None  # The problem that the last check found.
 
     async def wait(self) -> None:
         """Return when the archive has all schemas that were committed before this call. Callers share the looks. Raises StoreError."""

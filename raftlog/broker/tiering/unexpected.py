@@ -9,7 +9,7 @@ from typing import Final
 from raftlog.background import RESTART_PAUSE_MS
 from raftlog.environment import Clock
 
-SHOWN_MS: Final = 600_000  # After its last error, work is shown as failing for so long. At the default interval, all work is tried sooner.
+SHOWN_MS: Final = 600_000  # Work is shown as failing for this long after its last error. At the default interval, it is retried sooner.
 
 logger = logging.getLogger(__name__)
 

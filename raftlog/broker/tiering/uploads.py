@@ -26,7 +26,7 @@ from raftlog.storage.extracts import Extract, RangeChanged, content_of, extract
 from raftlog.storage.log import Log
 
 UPLOADS_MAX: Final = 6  # At the same time. Each may hold a few parts of a multipart upload.
-DUE_SHARE: Final = 0.7  # Of `archive.interval.ms`. The rest is for the next look at the partition, and for the upload.
+DUE_SHARE: Final = 0.7  # Records wait for this share of `archive.interval.ms`. The rest is for the next check and the upload.
 
 
 class Uploads:

@@ -111,7 +111,7 @@ class _Description(Struct, frozen=True, rename="camel"):
     event_timestamp_ms: _Time
     segment_leader_epochs: dict[_Epoch, StoredOffset]
     raftlog_checksums: Checksums | None = None
-    raftlog_generation: int | None = None  # That of the archive's owner.
+    raftlog_generation: int | None = None  # The generation of the archive's owner.
     raftlog_crc: str | None = None  # The CRC-32C of the manifest up to this value, in hexadecimal. It must be the last field.
 
 
