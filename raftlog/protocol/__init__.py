@@ -2,6 +2,7 @@
 
 messages.py       any API message: start here. schemas.py reads and writes it by kio's schemas, apis.py lists keys and versions
 newer.py, newer_schemas.py    the versions that kio lacks
+schema_modules.py    loads all these schemas quickly
 produce.py, fetch.py, replica_fetch.py    the same for the two busiest APIs, by hand
 batches.py        record batches. partial_batches.py, compression.py and checksum.py do the rest for them
 control_records.py, consumer_protocol.py, principals.py    smaller formats

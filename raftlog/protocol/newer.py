@@ -1,6 +1,6 @@
 """The APIs and versions that kio has no schemas for yet.
 
-Most of their schemas are in newer_schemas.py. It is loaded on first use, because it takes a fifth of a short command's time.
+Most of their schemas are in newer_schemas.py. It is loaded on first use, as kio's modules are.
 """
 
 # Without `from __future__ import annotations`: the types of the fields are read.
@@ -9,7 +9,6 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from kio.index import load_entity_schema
 from kio.schema.api_versions.v4.request import ApiVersionsRequest
 from kio.schema.api_versions.v4.response import ApiVersionsResponse
 from kio.schema.index import LoadableEntityType, api_key_map, schema_name_map
@@ -17,6 +16,7 @@ from kio.static.constants import EntityType
 
 from raftlog.codes import ApiKey
 from raftlog.protocol.log_ends import REPORT_LOG_ENDS, ReportLogEndsRequest, ReportLogEndsResponse
+from raftlog.protocol.schema_modules import schema_module
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -57,12 +57,11 @@ def versions_of(name: str) -> frozenset[int]:
 
 def load_schema(name: str, version: int, kind: LoadableEntityType) -> type[Any]:
     """Return our schema of a message, or else kio's."""
+    schema: type[Any]
     if _VERSIONS.get(name) != version:
-        return load_entity_schema(name, version, kind)
-    if name in _SCHEMAS:
-        request, response = _SCHEMAS[name]
+        module, _, class_name = schema_name_map[name][version][kind].partition(":")
+        schema = getattr(schema_module(module), class_name)
     else:
-        from raftlog.protocol.newer_schemas import SCHEMAS
-
-        request, response = SCHEMAS[name]
-    return request if kind is EntityType.request else response
+        request, response = _SCHEMAS.get(name) or schema_module("raftlog.protocol.newer_schemas").SCHEMAS[name]
+        schema = request if kind is EntityType.request else response
+    return schema

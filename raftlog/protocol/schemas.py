@@ -3,7 +3,7 @@
 Only the schemas are kio's. Its native reader trusts the lengths that it reads: 20 random bytes can make it allocate so much
 memory that the process aborts. (The tests compare the two.)
 
-Importing a schema takes about 2 ms, and an API has up to 15 versions. So a version is loaded when it is first used. Others are
+Loading a schema takes up to 1 ms, and an API has up to 15 versions. So a version is loaded when it is first used. Others are
 loaded only to find the default of a field that the first one lacks.
 """
 

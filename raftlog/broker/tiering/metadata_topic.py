@@ -25,9 +25,8 @@ from raftlog.core.tiering.segments import RemoteName
 from raftlog.environment import Clock
 from raftlog.errors import ErrorCode, RaftlogError, StoreError, error_for
 from raftlog.ids import NO_NODE, REMOTE_METADATA_TOPIC, LeaderEpoch, NodeId, Offset
-from raftlog.protocol.apis import API_VERSIONS, ApiKey
+from raftlog.protocol.apis import ApiKey
 from raftlog.protocol.batches import Record, encode_batch, iterate_headers
-from raftlog.protocol.schemas import api_message
 from raftlog.slices import in_slices
 
 REQUEST_TIMEOUT_MS: Final = 10_000
@@ -59,7 +58,6 @@ class MetadataTopic:
         self._compared: dict[int, LeaderEpoch] = {}  # The leaders that are known to have the records of the catalog.
         self._next: asyncio.Future[str | None] | None = None  # The sync that has not begun yet. Its result is its error.
         self._reading = OccasionalWork(self._serve_syncs, f"reading {REMOTE_METADATA_TOPIC}")
-        _load_schemas()
 
     async def sync(self) -> Catalog:
         """Return the catalog once it has all records that were committed before this call. Raises StoreError."""
@@ -191,13 +189,6 @@ class MetadataTopic:
         self._next.set_result("this broker is stopping")
         if self.catalog.record_count != self.snapshots.saved_count:
             await self.snapshots.save(self.catalog)
-
-
-def _load_schemas() -> None:
-    """Load the schemas of our requests before the node serves clients. Later that would hold the event loop for more than 10 ms."""
-    for api_key in (ApiKey.LIST_OFFSETS, ApiKey.FETCH, ApiKey.PRODUCE):
-        api_message(api_key, True).version(API_VERSIONS[api_key][1])
-    api_message(ApiKey.PRODUCE, True).default_of(("topic_data",), "name")
 
 
 def _leader(topic: Topic, index: int) -> NodeId:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import importlib
 import io
 import random
 import uuid
@@ -57,9 +58,14 @@ def message(schema: MessageSchema, chance: random.Random) -> dict[str, Any]:
     return {name: value_of(spec, chance) for name, spec in schema.specs.items()}
 
 
+def imported(entity: type) -> type:
+    """Return a schema as an ordinary import makes it."""
+    return getattr(importlib.import_module(entity.__module__), entity.__name__)
+
+
 def kio_bytes(api_key: int, version: int, body: bytes, *, is_request: bool) -> bytes:
     """Return `body` after kio has read and written it."""
-    entity_type = api_message(api_key, is_request).version(version).entity
+    entity_type = imported(api_message(api_key, is_request).version(version).entity)
     entity, size = entity_reader(entity_type)(body, 0)
     assert size == len(body)
     out = io.BytesIO()

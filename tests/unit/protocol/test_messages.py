@@ -10,13 +10,13 @@ from unittest import mock
 import pytest
 from kio.index import load_request_schema, load_response_schema
 from kio.schema.index import schema_name_map
-from kio_messages import kio_bytes, message, plain
+from kio_messages import imported, kio_bytes, message, plain
 
 from raftlog.protocol import apis, messages
 from raftlog.protocol.messages import ApiKey, MalformedFrame
 from raftlog.protocol.newer import API_NAMES, versions_of
 from raftlog.protocol.primitives import STRING_BYTES_MAX, TAGGED_FIELDS_MAX
-from raftlog.protocol.schemas import api_message
+from raftlog.protocol.schemas import MessageSchema, api_message
 from raftlog.slices import at_once
 
 ALL = sorted(messages.API_VERSIONS.items())
@@ -49,6 +49,26 @@ def test_every_version_round_trips_and_agrees_with_kio(api_key: int, versions: t
                 again = bytearray()
                 schema.write(again, decoded)
                 assert again == body, context
+
+
+def described(schema: MessageSchema) -> dict[str, Any]:
+    return {
+        name: (spec.kafka_type, spec.tag, spec.is_array, spec.is_nullable, plain(spec.default), spec.struct and described(spec.struct))
+        for name, spec in schema.specs.items()
+    }
+
+
+def test_the_quick_schemas_have_the_fields_and_defaults_of_the_imported_ones() -> None:
+    for api_key, (low, high) in ALL:
+        for message_of_api in (api_message(api_key, True), api_message(api_key, False)):
+            for schema in map(message_of_api.version, range(low, high + 1)):
+                assert described(schema) == described(MessageSchema(imported(schema.entity), message_of_api, ())), schema.entity
+
+
+def test_loading_a_schema_generates_no_methods_and_leaves_kio_as_it_is() -> None:
+    entity = api_message(ApiKey.FETCH, True).version(17).entity
+    assert "__init__" not in vars(entity)
+    assert "__init__" in vars(load_request_schema(ApiKey.FETCH, 17))
 
 
 def test_versions_are_those_kio_has() -> None:
