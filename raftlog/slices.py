@@ -1,7 +1,7 @@
 """Long computations that let the event loop go on in between: generators that yield after each step.
 
 `in_slices` runs one whose steps take about a millisecond. `Slices` runs many with smaller steps, the shortest one first. `at_once` is
-for threads.
+for threads. `Turns` spreads the steps of many tasks.
 """
 
 from __future__ import annotations
@@ -74,6 +74,17 @@ class Slices:
         else:
             return True
         return False
+
+
+class Turns:
+    """Lets tasks that wake together continue in order, at most `count` in one turn of the event loop."""
+
+    def __init__(self, count: int = 1) -> None:
+        self._places = asyncio.Semaphore(count)
+
+    async def wait(self) -> None:
+        async with self._places:
+            await asyncio.sleep(0)
 
 
 async def others_run() -> None:

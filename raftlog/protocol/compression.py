@@ -7,6 +7,7 @@ framing, which is read as well. LZ4 has its standard frame format.
 from __future__ import annotations
 
 import enum
+import mmap
 import struct
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final
@@ -18,6 +19,7 @@ from raftlog.errors import CorruptMessage, MessageTooLarge
 
 OUTPUT_BYTES_MIN: Final = 1 << 16  # The first guess of the decompressed size, if the data does not give it.
 OUTPUT_GROWTH: Final = 4  # Each further guess is larger by this factor.
+MAPPED_BYTES_MIN: Final = 1 << 23  # A larger output is mapped. A bytearray is filled with zeros first, while no other thread runs.
 
 XERIAL_MAGIC: Final = b"\x82SNAPPY\x00"
 _XERIAL_HEADER: Final = XERIAL_MAGIC + struct.pack(">ii", 1, 1)  # Version, oldest compatible version.
@@ -36,7 +38,7 @@ class Compression(enum.IntEnum):
     ZSTD = 4
 
 
-_INTO: Final[Mapping[int, Callable[[Buffer, bytearray], Any]]] = {
+_INTO: Final[Mapping[int, Callable[[Buffer, Buffer], Any]]] = {
     Compression.GZIP: cramjam.gzip.decompress_into,
     Compression.LZ4: cramjam.lz4.decompress_into,
     Compression.ZSTD: cramjam.zstd.decompress_into,
@@ -96,7 +98,7 @@ def decompress_bounded(data: Buffer, compression: int, *, size_bytes_max: int) -
         raise CorruptMessage(f"unknown compression {compression}")
     size_bytes = min(max(len(data) * OUTPUT_GROWTH, OUTPUT_BYTES_MIN), size_bytes_max)
     while True:
-        output = bytearray(size_bytes)
+        output = bytearray(size_bytes) if size_bytes < MAPPED_BYTES_MIN else memoryview(mmap.mmap(-1, size_bytes))
         try:
             return memoryview(output)[: inflate(data, output)]
         except cramjam.DecompressionError as error:

@@ -7,23 +7,29 @@ sequence stays known. Source: https://kafka.apache.org/documentation/#recordbatc
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from raftlog.environment import Buffer
 from raftlog.errors import CorruptMessage
 from raftlog.ids import NO_TIMESTAMP, Offset
 from raftlog.protocol.batches import (
+    ATTRIBUTES_POSITION,
+    BATCH_BYTES_MIN,
+    COMPRESSION_MASK,
     DELETE_HORIZON,
     HEADER_BYTES,
     NO_PRODUCER_EPOCH,
     NO_PRODUCER_ID,
     NO_SEQUENCE,
+    PREFIX_BYTES,
     BatchHeader,
     build_batch,
     read_varint,
     varint,
 )
 from raftlog.protocol.compression import Compression, compress, decompress_bounded
+
+COPY_BYTES: Final = 1 << 20  # One copy holds the GIL.
 
 
 class PlacedRecord(NamedTuple):
@@ -41,6 +47,17 @@ class PlacedRecord(NamedTuple):
 def content_of(header: BatchHeader, batch: Buffer, *, size_bytes_max: int) -> bytes:
     """Return the decompressed records of a batch. Raises CorruptMessage, or MessageTooLarge beyond `size_bytes_max`."""
     return bytes(decompress_bounded(memoryview(batch)[HEADER_BYTES : header.size_bytes], header.compression, size_bytes_max=size_bytes_max))
+
+
+def uncompressed(header: BatchHeader, batch: Buffer, *, size_bytes_max: int) -> bytes:
+    """Return the batch without compression, for a reader that checks no CRC. Other threads run meanwhile. Raises as `content_of`."""
+    content = decompress_bounded(memoryview(batch)[HEADER_BYTES : header.size_bytes], header.compression, size_bytes_max=size_bytes_max)
+    head = bytearray(batch[:HEADER_BYTES])
+    head[ATTRIBUTES_POSITION] &= ~COMPRESSION_MASK
+    head[PREFIX_BYTES - 4 : PREFIX_BYTES] = (BATCH_BYTES_MIN + len(content)).to_bytes(4)
+    parts = [bytes(head), *(bytes(content[start : start + COPY_BYTES]) for start in range(0, len(content), COPY_BYTES))]
+    del content
+    return b"".join(parts)  # This releases the GIL if all parts are bytes.
 
 
 def place_records(header: BatchHeader, content: bytes) -> Iterator[PlacedRecord]:

@@ -12,7 +12,7 @@ from raftlog.core.log.intake import DECOMPRESSED_TO_MESSAGE_MAX, STORED_CONTENT_
 from raftlog.environment import Buffer
 from raftlog.errors import CorruptMessage, MessageTooLarge
 from raftlog.protocol.batches import BatchHeader
-from raftlog.protocol.partial_batches import content_of
+from raftlog.protocol.partial_batches import content_of, uncompressed
 
 ON_LOOP_BYTES_MAX: Final = 16 * 1024  # Decompressed. Its records are looked at in 2 ms at most.
 
@@ -44,3 +44,8 @@ async def unpack(header: BatchHeader, batch: Buffer, config: TopicConfig, look: 
         return look(content)
     size_bytes_max = content_bytes_max(config)
     return await asyncio.get_running_loop().run_in_executor(_unpacker, lambda: look(content_of(header, batch, size_bytes_max=size_bytes_max)))
+
+
+async def without_compression(header: BatchHeader, batch: Buffer, *, size_bytes_max: int) -> bytes:
+    """Return a batch of any size as `uncompressed` does. Raises CorruptMessage, MessageTooLarge."""
+    return await asyncio.get_running_loop().run_in_executor(_unpacker, lambda: uncompressed(header, batch, size_bytes_max=size_bytes_max))

@@ -7,16 +7,17 @@ import enum
 import itertools
 import logging
 from collections.abc import Generator, Iterable
+from contextlib import suppress
 from typing import Any, Final, Generic, cast
 
-from raftlog.broker.replication.committed import CommittedLog, LogChanged
+from raftlog.broker.replication.committed import PACKED_BYTES_MAX, CommittedLog, LogChanged
 from raftlog.core.coordinators.shard import AnyShard, Shard, Tenant, TransactionalShard
 from raftlog.core.log.every import TransactionEnd, is_next, records_of
 from raftlog.core.log.newest import KeyedRecord, NewestRecords
-from raftlog.errors import ApiError
+from raftlog.errors import ApiError, MessageTooLarge
 from raftlog.ids import Offset, ProducerId, TopicPartition
 from raftlog.protocol.batches import NO_PRODUCER_ID, iterate_batches
-from raftlog.slices import Slices
+from raftlog.slices import Slices, Turns
 
 BACKLOG_RECORDS_MAX: Final = 50_000  # Following decodes each record. If more are left, loading the log again is likely to be faster.
 STEP_BYTES: Final = 1024  # Records of this size together are decoded in one step: about twenty offsets, which take 0.1 ms.
@@ -110,7 +111,7 @@ class LogLoader(Generic[AnyShard]):
         self._tenant = tenant
         self._slices = slices
         self._is_transactional = isinstance(tenant.new_shard(), TransactionalShard)
-        self._beginning = asyncio.Lock()
+        self._beginning = Turns()
         self.order = LoadOrder()
 
     async def load(self, state: Replayed[AnyShard]) -> None:
@@ -119,8 +120,7 @@ class LogLoader(Generic[AnyShard]):
         self.order.add(state)
         try:
             await self.order.wait_for_turn(state)
-            async with self._beginning:  # All partitions may be elected at once: each turn of the event loop has one first read.
-                await asyncio.sleep(0)
+            await self._beginning.wait()  # All partitions may be elected at once: each turn of the event loop has one first read.
             left_bytes, purge_count = state.log.size_bytes, state.log.purge_count
             while True:
                 committed_offset = state.log.end_offset
@@ -132,7 +132,8 @@ class LogLoader(Generic[AnyShard]):
                 if newest is None:
                     await self._run(state, self._replay_batches(state, batches), left_bytes)
                 else:
-                    await self._run(state, newest.read(batches), left_bytes)
+                    with suppress(MessageTooLarge):  # The next read begins with that batch, and decompresses it.
+                        await self._run(state, newest.read(batches, content_bytes_max=PACKED_BYTES_MAX), left_bytes)
                     state.end_offset = newest.end_offset
                 left_bytes = max(left_bytes - len(batches), 0)
                 if state.end_offset >= committed_offset:
@@ -167,7 +168,10 @@ class LogLoader(Generic[AnyShard]):
         for header, batch in iterate_batches(batches):
             if state.is_loaded and not is_next(header, state.end_offset):
                 raise LogChanged(f"compaction has removed records after offset {state.end_offset}")
-            yield from self._replay(state, records_of(header, batch))
+            try:
+                yield from self._replay(state, records_of(header, batch, content_bytes_max=PACKED_BYTES_MAX))
+            except MessageTooLarge:
+                return  # The next read begins with this batch, and decompresses it.
             state.end_offset = header.end_offset
 
     def _replay(self, state: Replayed[AnyShard], records: Iterable[KeyedRecord | TransactionEnd]) -> Generator[None]:

@@ -8,11 +8,16 @@ from typing import Final
 from raftlog.broker.replication.first_loads import FirstLoads
 from raftlog.broker.replication.hosted import HostedPartitions
 from raftlog.broker.replication.partition import Partition
-from raftlog.errors import KafkaStorageError, OffsetOutOfRange, RaftlogError, StorageError
+from raftlog.core.log.newest import CONTENT_BYTES_MAX
+from raftlog.errors import CorruptMessage, KafkaStorageError, MessageTooLarge, OffsetOutOfRange, RaftlogError, StorageError
 from raftlog.ids import Offset
+from raftlog.protocol.batches import parse_header
+from raftlog.protocol.partial_batches import content_of
+from raftlog.storage.unpacking import without_compression
 
 READ_BYTES: Final = 64 * 1024  # Many partitions may be read in one turn of the event loop.
 LONG_READ_BYTES: Final = 256 * 1024  # After a read that was at least half full. Each read costs about 0.1 ms besides its bytes.
+PACKED_BYTES_MAX: Final = 256 * 1024  # Readers decompress this much on the event loop, in less than a millisecond.
 
 
 class LogChanged(RaftlogError):
@@ -74,8 +79,22 @@ class CommittedLog:
     async def read(self, start_offset: Offset) -> bytes:
         """Return the next batches from `start_offset`, or nothing if no more are committed when it returns.
 
-        Raises LogChanged if this view has ended or the log begins after `start_offset`, KafkaStorageError.
+        If the first batch decompresses to more than PACKED_BYTES_MAX, it comes alone and without compression.
+        Raises LogChanged if this view has ended or the log begins after `start_offset`, KafkaStorageError, CorruptMessage.
         """
+        batches = await self._read(start_offset)
+        if batches and (header := parse_header(batches)).compression:
+            try:
+                content_of(header, batches, size_bytes_max=PACKED_BYTES_MAX)
+            except MessageTooLarge:
+                try:
+                    batches = await without_compression(header, batches, size_bytes_max=CONTENT_BYTES_MAX)
+                except MessageTooLarge as error:
+                    raise CorruptMessage(f"at offset {header.base_offset}, {error}") from None
+                self._check(start_offset)
+        return batches
+
+    async def _read(self, start_offset: Offset) -> bytes:
         while True:
             self._check(start_offset)
             log, end_offset = self._partition.log, self.end_offset

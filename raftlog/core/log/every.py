@@ -18,10 +18,10 @@ class TransactionEnd(NamedTuple):
     committed: bool
 
 
-def records_of(header: BatchHeader, batch: memoryview) -> Iterator[KeyedRecord | TransactionEnd]:
-    """Yield each record of a batch, or the end of a transaction. Raises CorruptMessage."""
+def records_of(header: BatchHeader, batch: memoryview, *, content_bytes_max: int) -> Iterator[KeyedRecord | TransactionEnd]:
+    """Yield each record of a batch, or the end of a transaction. Raises as `iterate_records`."""
     producer_id = header.producer_id if header.is_transactional else NO_PRODUCER_ID
-    for record in iterate_records(batch):
+    for record in iterate_records(batch, size_bytes_max=content_bytes_max):
         if header.is_control:
             yield TransactionEnd(header.producer_id, control_type_of(record) == ControlType.COMMIT)
         else:

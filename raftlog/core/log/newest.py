@@ -29,10 +29,11 @@ from raftlog.protocol.batches import (
     parse_header,
     read_varint,
 )
-from raftlog.protocol.compression import decompress
+from raftlog.protocol.compression import decompress_bounded
 from raftlog.protocol.control_records import ControlType, control_type_of
 
 RECORDS_PER_STEP: Final = 256  # This many records are read between two yields, in 0.3 ms at most.
+CONTENT_BYTES_MAX: Final = 1 << 30  # A batch when it is decompressed. This is ten times the largest request.
 
 
 class KeyedRecord(Struct, frozen=True, order=True, gc=False):
@@ -65,14 +66,17 @@ class NewestRecords:
         self.end_offset = start_offset  # The next batch to read.
         self.seen_count = 0
 
-    def read(self, batches: bytes) -> Generator[None]:
-        """Take the log's next whole batches, yielding after every RECORDS_PER_STEP records. Raises CorruptMessage."""
-        return self._read(batches, self._repeats)
+    def read(self, batches: bytes, *, content_bytes_max: int = CONTENT_BYTES_MAX) -> Generator[None]:
+        """Take the log's next whole batches, yielding after every RECORDS_PER_STEP records, and after each decompression.
+
+        Raises CorruptMessage, and MessageTooLarge at a batch that decompresses to more than the limit. The next read may begin with that batch.
+        """
+        return self._read(batches, self._repeats, content_bytes_max)
 
     def finish(self) -> Generator[None]:
         """Read the repeats that were put aside: the log has ended. Raises CorruptMessage."""
         repeated = NewestRecords()
-        yield from repeated._read(self._repeats.last(), None)
+        yield from repeated._read(self._repeats.last(), None, CONTENT_BYTES_MAX)
         self._repeats = RepeatedBatches()
         for number, (key, found) in enumerate(repeated._records.items(), 1):
             if self._records[key][0] < found[0]:
@@ -81,7 +85,7 @@ class NewestRecords:
             if number % RECORDS_PER_STEP == 0:
                 yield
 
-    def _read(self, batches: bytes, repeats: RepeatedBatches | None) -> Generator[None]:
+    def _read(self, batches: bytes, repeats: RepeatedBatches | None, content_bytes_max: int) -> Generator[None]:
         position, size_bytes, left = 0, len(batches), RECORDS_PER_STEP
         unpack_header = READING_HEADER.unpack_from
         while size_bytes - position >= HEADER_BYTES:
@@ -108,8 +112,9 @@ class NewestRecords:
                 elif attributes & TRANSACTIONAL:
                     records = self._pending.setdefault(parse_header(batches, start).producer_id, {})
                 if attributes & COMPRESSION_MASK:
-                    content = decompress(memoryview(batches)[at:end], attributes & COMPRESSION_MASK)
+                    content = bytes(decompress_bounded(memoryview(batches)[at:end], attributes & COMPRESSION_MASK, size_bytes_max=content_bytes_max))
                     at, end = 0, len(content)
+                    yield
             unread, former = record_count, None
             ends: list[int] = []
             try:

@@ -38,7 +38,7 @@ class RepeatedBatches:
 
     def learn(self, batches: bytes, start: int, ends: Sequence[int]) -> None:
         """Remember the uncompressed batch at `start`. `ends` has two positions for each record: the end of its key, and its own end."""
-        if self._learned_bytes >= LEARNED_BYTES_MAX or ends[-1] - start < _HEAD.size:
+        if not _HEAD.size <= ends[-1] - start <= LEARNED_BYTES_MAX - self._learned_bytes:
             return
         self._learned_bytes += ends[-1] - start
         head, places = _HEAD.unpack_from(batches, start), [end - start for end in ends]

@@ -10,7 +10,7 @@ from coordinator_fakes import LoopClock, virtually
 
 from raftlog.broker.coordinators.timers import KeyTimers
 from raftlog.environment import Clock
-from raftlog.slices import SLICE_MS, STEPS_PER_SLICE_MAX, Slices
+from raftlog.slices import SLICE_MS, STEPS_PER_SLICE_MAX, Slices, Turns
 
 
 class StepClock(Clock):
@@ -132,3 +132,21 @@ def test_closed_timers_call_nothing() -> None:
         assert due == []
 
     timers(scenario)
+
+
+def test_tasks_that_wake_together_take_turns_in_order() -> None:
+    async def scenario() -> None:
+        turns, passed = Turns(3), []
+
+        async def work(number: int) -> None:
+            await turns.wait()
+            passed.append(number)
+
+        tasks = [asyncio.ensure_future(work(number)) for number in range(20)]
+        while not all(task.done() for task in tasks):
+            before = len(passed)
+            await asyncio.sleep(0)
+            assert len(passed) <= before + 3
+        assert passed == list(range(20))
+
+    asyncio.run(scenario())

@@ -9,6 +9,7 @@ import random
 import uuid
 from collections.abc import Awaitable, Callable
 from typing import Any
+from unittest import mock
 
 import pytest
 from coordinator_fakes import virtually
@@ -18,6 +19,7 @@ from replica_harness import TOPIC_ID, Broker, Controller, fetch_one, follower, t
 from raftlog.broker.cluster.auto_topics import AutoTopics
 from raftlog.broker.coordinators import loader
 from raftlog.broker.coordinators.runtime import CoordinatorRuntime
+from raftlog.broker.replication import committed
 from raftlog.broker.replication.committed import CommittedLog
 from raftlog.broker.replication.followed_partition import FollowedPartition
 from raftlog.core.coordinators.groups import codec
@@ -33,6 +35,7 @@ from raftlog.environment import Environment
 from raftlog.errors import CoordinatorLoadInProgress, NotCoordinator
 from raftlog.ids import GROUP_METADATA_TOPIC, TopicPartition
 from raftlog.protocol.batches import Record, decode_records, encode_batch, iterate_headers, patch
+from raftlog.protocol.compression import Compression
 from raftlog.protocol.control_records import encode_end_marker
 from raftlog.testing.simulation.memory_files import MemoryFiles
 from raftlog.testing.simulation.simulated_network import SimulatedNetwork
@@ -91,12 +94,15 @@ class Follower:
     def end_offset(self) -> int:
         return self.followed.partition.log.log_end_offset
 
-    def receive(self, commits: dict[int, int | None], *, skipped: int = 0, is_committed: bool = True, producer_id: int = -1) -> None:
+    def receive(
+        self, commits: dict[int, int | None], *, skipped: int = 0, is_committed: bool = True, producer_id: int = -1, text: str = "", **options: Any
+    ) -> None:
         """Append a batch of the leader, whose compaction has removed `skipped` records before it. None is a tombstone."""
-        values = {number: None if offset is None else OffsetValue(offset, -1, "", 2**60) for number, offset in commits.items()}
+        values = {number: None if offset is None else OffsetValue(offset, -1, text, 2**60) for number, offset in commits.items()}
         records = [Record(0, 0, *codec.encode(CoordinatorRecord(OffsetKey("g", "t", number), value))) for number, value in values.items()]
-        batch = encode_batch(records) if producer_id < 0 else encode_batch(records, producer_id=producer_id, producer_epoch=0, transactional=True)
-        self._append(batch, skipped, is_committed)
+        if producer_id >= 0:
+            options |= {"producer_id": producer_id, "producer_epoch": 0, "transactional": True}
+        self._append(encode_batch(records, **options), skipped, is_committed)
 
     def receive_records(self, *records: Any, skipped: int = 0) -> None:
         self._append(encode_batch([Record(0, 0, *self.runtime.tenant.encode(record)) for record in records]), skipped, True)
@@ -163,6 +169,39 @@ def test_an_election_replays_only_what_was_not_committed_before() -> None:
         fetch_one(one.broker, follower(2, epoch=2), target(3, topic=HOME.topic, leader_epoch=1, last_fetched_epoch=0))
         await one.runtime.ready("g")
         assert (commits_of(one.runtime.shard("g")), one.decoded_count) == ({0: 2, 1: 1}, 3)
+
+    with_follower(scenario)
+
+
+@pytest.mark.parametrize("compression", list(Compression)[1:])
+@pytest.mark.parametrize("skipped", [0, 1], ids=["followed", "loaded"])
+def test_a_large_compressed_batch_is_decompressed_in_a_thread(monkeypatch: pytest.MonkeyPatch, compression: Compression, skipped: int) -> None:
+    in_thread = mock.Mock(wraps=committed.without_compression)
+    monkeypatch.setattr(committed, "without_compression", in_thread)
+    monkeypatch.setattr("raftlog.protocol.compression.MAPPED_BYTES_MIN", 1 << 20)
+
+    async def scenario(one: Follower) -> None:
+        one.receive({0: 1, 500: 1}, compression=compression, skipped=skipped)
+        one.receive(dict.fromkeys(range(100), 2), text="x" * 30_000, compression=compression)
+        one.receive({1: 3}, compression=compression)
+        for producer_id in (4, 5):
+            one.receive(dict.fromkeys(range(2, 20), producer_id), text="x" * 30_000, compression=compression, producer_id=producer_id)
+            one.receive_marker(producer_id, committed=producer_id == 4)
+        assert await one.elected() == dict.fromkeys(range(100), 2) | {500: 1, 1: 3} | dict.fromkeys(range(2, 20), 4)
+        assert in_thread.call_count == 3
+
+    with_follower(scenario)
+
+
+def test_a_batch_beyond_the_limit_fails_the_load_with_its_offset(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> None:
+    monkeypatch.setattr(committed, "CONTENT_BYTES_MAX", 400_000)
+
+    async def scenario(one: Follower) -> None:
+        one.receive({0: 1})
+        one.receive(dict.fromkeys(range(20), 2), text="x" * 30_000, compression=Compression.ZSTD)
+        await settle()
+        assert one.warm is None
+        assert "at offset 1, the records of the batch have more than 400000 bytes" in caplog.text
 
     with_follower(scenario)
 
