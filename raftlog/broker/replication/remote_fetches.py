@@ -22,10 +22,12 @@ from raftlog.broker.replication.remote import READ_BYTES_MAX, RemoteLogs, Remote
 from raftlog.environment import Clock
 from raftlog.errors import ApiError, NotLeaderOrFollower, StoreError
 from raftlog.ids import Offset, TopicPartition
+from raftlog.slices import Turns
 from raftlog.storage.log import Log
 
 READS_PER_FETCH_MAX: Final = 16
 READS_MAX: Final = 32  # So many reads hold memory at the same time: each takes at least this share of it.
+LARGE_RESPONSE_BYTES: Final = 512 * 1024  # One turn of the event loop sends one such response. Many become ready at once.
 BESIDE_LOCAL_MS: Final = 10  # A fetch that has local records waits no longer for the archive, unless its consumer has paused.
 PAUSE_SHARE: Final = 0.25  # Then it may wait for this share of the pause.
 ERROR_PAUSE_MS: Final = 250  # Before a response that has only errors of the archive. Some clients ask again at once.
@@ -76,6 +78,7 @@ class RemoteFetches:
         self._queue: OrderedDict[_Read, None] = OrderedDict()
         self._consumers: dict[Connection, _Consumer] = {}
         self._held_bytes = 0
+        self._large_responses = Turns()
         self._tasks = BackgroundTasks()
         self._expiry = OccasionalWork(self._expire, "dropping unused reads from the archive")
         self._is_closed = False
@@ -121,6 +124,8 @@ class RemoteFetches:
             if has_paused:
                 self._give_way(reads.values())
             order = sorted([*reads, *local])
+        if sum(len(read.result.batches) for read in reads.values() if isinstance(read.result, RemoteRecords)) >= LARGE_RESPONSE_BYTES:
+            await self._large_responses.wait()
         errors = self._take(results, reads, order, limits.size_bytes_max)
         consumer.asked_ms, consumer.first_index = self._clock.monotonic_ms(), max(errors, default=-1) + 1
         for read in reads.values():

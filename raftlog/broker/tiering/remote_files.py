@@ -21,10 +21,11 @@ from raftlog.environment import Buffer
 from raftlog.errors import CorruptMessage, ObjectDamaged, StoreError, UnsupportedForMessageFormat
 from raftlog.ids import Offset
 from raftlog.protocol.checksum import crc32c
-from raftlog.slices import in_slices
+from raftlog.slices import Turns, in_slices
 from raftlog.storage.stores.limits import MANIFEST_BYTES_MAX
 
 READ_TIMEOUT_MS: Final = 60_000  # For one block. A store that hangs must not keep its loads for ever.
+BLOCKS_PER_TURN: Final = 4  # Many may arrive at once, and each is checked.
 WINDOW_BLOCKS: Final = 12  # So many blocks of one read are loaded at the same time.
 READING: Final = "reading from the archive"
 RECHECKING: Final = "checking whether the archive can be read again"
@@ -51,6 +52,7 @@ class RemoteFiles:
     def __init__(self, archive: Archive) -> None:
         self._archive = archive
         self.cache = Cache(archive.settings.archive_cache_bytes)
+        self._checksums = Turns(BLOCKS_PER_TURN)
         self._large_read = asyncio.Lock()  # One at a time: each has a batch of any size in memory.
         self._failed: tuple[Source, str, int] | None = None  # The segment, the suffix and the position of the last read, if it has failed.
         self._rechecking = OccasionalWork(partial(archive.unexpected.lasting, self._recheck, RECHECKING), RECHECKING)
@@ -150,6 +152,7 @@ class RemoteFiles:
         start, end = number * BLOCK_BYTES, min((number + 1) * BLOCK_BYTES, source.segment.size_bytes)
         await self._archive.pace_fetch(end - start)
         content = await self._get(source, LOG, start=start, end=end)
+        await self._checksums.wait()
         with self.checking(source, LOG, block=number):
             if len(content) != end - start:
                 raise ValueError(f"it is shorter than {source.segment.size_bytes} bytes")
