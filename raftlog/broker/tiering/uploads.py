@@ -91,6 +91,11 @@ class Uploads:
         if archive.topic.catalog.of(tier.name).state_of(segment.id) is None:
             await archive.topic.append(tier.name, [records.added(tier.name, segment, broker_id=node_id, has_aborted=len(found.indexes.aborted) > 0)])
         known = archive.topic.catalog
+
+        def is_deleted() -> bool:
+            """Return True if the segment was deleted during the upload, perhaps before its objects were written."""
+            return archive.topic.catalog is known and known.of(tier.name).state_of(segment.id) in (None, SegmentState.DELETE_STARTED)
+
         try:
             await archive.put_segment(
                 key_of(tier.name, segment), tier.name, found, content_of(log, found, is_valid=is_valid, pause=archive.pace.pause)
@@ -99,7 +104,9 @@ class Uploads:
             tier.pending = None
             raise
         except StoreError:
-            if archive.topic.catalog is known and known.of(tier.name).state_of(segment.id) is None:  # It was deleted during the upload.
+            with suppress(StoreError):
+                await archive.topic.sync()
+            if is_deleted():
                 tier.pending = None  # A later upload needs another id, because this deletion may be late.
                 await archive.claim.confirm()
                 await archive.delete_segments([key_of(tier.name, segment)])
@@ -107,8 +114,8 @@ class Uploads:
         finished = records.updated(tier.name, segment, SegmentState.COPY_FINISHED, broker_id=node_id, now_ms=archive.clock.wall_ms())
         catalog = await archive.topic.append(tier.name, [finished])
         tier.pending = None
-        if catalog is known and catalog.of(tier.name).state_of(segment.id) in (None, SegmentState.DELETE_STARTED):
-            await archive.delete_segments([key_of(tier.name, segment)])  # The next leader has deleted it, perhaps before it was written.
+        if is_deleted():
+            await archive.delete_segments([key_of(tier.name, segment)])
         before = tier.copied_end
         await tier.update(catalog)
         return tier.copied_end > before
