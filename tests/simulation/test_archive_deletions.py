@@ -7,6 +7,7 @@ from typing import Any
 from unittest import mock
 
 import pytest
+from msgspec.structs import replace
 
 from raftlog.broker.tiering.checks import CHECK_INTERVALS
 from raftlog.core.tiering.copies import COPIES, HEAD
@@ -229,14 +230,18 @@ async def test_a_follower_with_records_that_the_archive_lacks_asks_to_lead(scene
     assert records_of(await backup_of(scene)) == scene.written
 
 
+@pytest.mark.parametrize("overlaps", [False, True])
 @on_stage(3, replica_fetch_max_bytes=400)
-async def test_a_follower_that_only_lags_reports_no_gap(scene: Scene) -> None:
+async def test_a_follower_that_only_lags_reports_no_gap(scene: Scene, overlaps: bool) -> None:
     await scene.create(2, **PLAIN, segment_bytes=8000, follower_replication_throttled_replicas="*")
     with mock.patch.object(scenes, "T0", scenes.T0 - 2 * DAY_MS):
         await scene.write(22)
     await scene.write(20)
     await scene.configure(remote_storage_enable="true", local_retention_ms=DAY_MS)
     await scene.until_uploaded()
+    if overlaps:  # As after a failover, another segment begins inside the first one.
+        (remote,) = (await scene.tiering(3).archive.topic.sync()).partitions.values()
+        remote.add(replace(remote.finished[0], id=bytes(16), start_offset=2, end_offset=3), SegmentState.COPY_FINISHED)
     await scene.configure(scenes.BROKER_CONFIGS, "", follower_replication_throttled_rate=200)
     move = {"name": TOPIC, "partitions": [{"partition_index": 0, "replicas": [2, 3]}]}
     await scene.ask_anyone(ApiKey.ALTER_PARTITION_REASSIGNMENTS, {"topics": [move], "timeout": 5000})
@@ -244,6 +249,21 @@ async def test_a_follower_that_only_lags_reports_no_gap(scene: Scene) -> None:
         await asyncio.sleep(1)
         assert not scene.tiering(3).archive.problems
     assert scene.isr() == {2, 3}
+
+
+@on_stage(3)
+async def test_a_follower_reports_no_gap_that_the_leader_is_filling(scene: Scene) -> None:
+    await scene.create(2, 3, local_retention_bytes=-2)
+    await scene.write(22)
+    await scene.until_uploaded()
+    await scene.configure(**OFF)
+    scene.store.delay_s = 0.2
+    await scene.until(lambda: any(each.mark_count for each in scene.tiering().archive.topic.catalog.partitions.values()))
+    await scene.configure(**ON)
+    for _ in range(400):
+        await asyncio.sleep(0.1)
+        assert not scene.tiering(3).archive.problems
+    await scene.until_remote(3)
 
 
 def test_a_controller_that_was_replaced_does_not_confirm_that_tiering_is_off(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -291,8 +311,18 @@ async def test_a_first_piece_without_a_head_is_deleted_when_tiering_is_switched_
     await scene.until(lambda: not keys(scene, ""))
 
 
+@pytest.mark.parametrize("finishing_s", [0, 3])  # After that time, the catalog knows that the deletion has finished.
 @on_stage()
-async def test_an_upload_that_was_deleted_meanwhile_leaves_no_object(scene: Scene) -> None:
+async def test_an_upload_that_was_deleted_meanwhile_leaves_no_object(scene: Scene, finishing_s: int) -> None:
+    topic = scene.tiering(1).archive.topic
+    append = topic.append
+
+    async def append_later(name: Any, records: list[Any]) -> Any:
+        if any(isinstance(each, SegmentUpdated) and each.state == SegmentState.DELETE_FINISHED for each in records):
+            await asyncio.sleep(finishing_s)
+        return await append(name, records)
+
+    topic.append = append_later
     await scene.create(local_retention_bytes=-2)
     scene.store.set_fault(StoreFault.HANGS, only=lambda method, key: method == "put" and key.startswith(TOPIC) and key.endswith(".indexes"))
     await scene.write(4)

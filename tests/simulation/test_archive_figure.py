@@ -10,6 +10,7 @@ from unittest import mock
 import pytest
 
 from raftlog.broker.tiering import leaving
+from raftlog.broker.tiering.claim import keeper_of
 from raftlog.broker.tiering.renewals import CLAIMING
 from raftlog.broker.tiering.report import report, unarchived_ms
 from raftlog.doctor.checks.archive import archive_notes, check_archive
@@ -92,10 +93,10 @@ async def test_an_archive_that_refuses_the_cluster_is_not_up_to_date(scene: Scen
     assert ("catch up by themselves" in finding.meaning) == (change == "empty")
 
 
-async def last_words(scene: Scene) -> str:
-    """Stop the only broker, and return what it says about the archive."""
+async def last_words(scene: Scene, node_id: int = 1) -> str:
+    """Stop a broker, and return what it says about the archive."""
     with mock.patch.object(leaving, "logger") as logger:
-        await scene.cluster.stop(1)
+        await scene.cluster.stop(node_id)
     ((_, (text, *values), _),) = logger.method_calls
     return text % tuple(values)
 
@@ -109,6 +110,8 @@ async def last_words(scene: Scene) -> str:
         ("late record", "the last records of 1 partition, such as events-0"),
         ("just started", "has not confirmed"),
         ("new config", "the last changes of topics"),
+        ("late config", "the last changes of topics"),
+        ("unexpected error", "the last changes of topics"),
     ],
 )
 @on_stage()
@@ -122,6 +125,11 @@ async def test_a_broker_says_at_its_stop_what_the_archive_lacks(scene: Scene, co
         await scene.write(1)
         await leave()
 
+    async def configure_and_leave() -> None:
+        await leave()
+        scene.store.set_fault(StoreFault.DOWN)
+        await scene.configure(retention_ms=10**10)
+
     if case == "just started":
         await last_words(scene)
         await scene.start(1)
@@ -129,17 +137,41 @@ async def test_a_broker_says_at_its_stop_what_the_archive_lacks(scene: Scene, co
         broker.leave = write_and_leave
     elif case == "down":
         scene.store.set_fault(StoreFault.DOWN)
-    elif case == "new config":
+    elif case == "late config":
+        broker.leave = configure_and_leave
+    elif case in ("new config", "unexpected error"):
+        if case == "unexpected error":
+            scene.tiering().progress.finish = mock.AsyncMock(side_effect=KeyError("x"))
         scene.store.set_fault(StoreFault.DOWN, only=lambda _, key: key.startswith("raftlog/state/"))
         await scene.configure(retention_ms=10**10)
     await scene.write(1)
     assert text in await last_words(scene)
 
 
+@pytest.mark.parametrize("is_changed", [True, False])
+@on_stage(3)
+async def test_a_keeper_that_is_replaced_during_its_stop_still_says_what_it_has_not_written(scene: Scene, is_changed: bool) -> None:
+    await scene.create(1)
+    await until_archived(scene)
+    if keeper_of(scene.cluster.newest) == 1:  # It is the controller, too.
+        await scene.cluster.stop(1)
+        await scene.start(1)
+        await until_archived(scene)
+    keeper = keeper_of(scene.cluster.newest)
+    scene.store.set_fault(StoreFault.HANGS, only=lambda _, key: key.startswith("raftlog/state/"))
+    if is_changed:
+        await scene.configure(retention_ms=10**10)
+    words = await last_words(scene, keeper)
+    assert keeper_of(scene.cluster.newest) != keeper
+    assert "the last changes of topics" in words if is_changed else words == LEFT_NOTHING
+
+
+@pytest.mark.parametrize("request_s", [0.01, 0.2])
 @on_stage(archive_interval_ms=300_000)
-async def test_the_keeper_writes_the_last_changes_at_its_stop(scene: Scene) -> None:
+async def test_the_keeper_writes_the_last_changes_at_its_stop(scene: Scene, request_s: float) -> None:
     await scene.create()
     await until_archived(scene)
+    scene.store.delay_s = request_s
     await scene.configure(retention_ms=10**10)
     assert scene.tiering().keeper.has_urgent_changes
     assert await last_words(scene) == LEFT_NOTHING

@@ -13,10 +13,11 @@ from raftlog.background import OccasionalWork
 from raftlog.broker.cluster.metadata import MetadataFollower
 from raftlog.broker.tiering.unexpected import UnexpectedErrors
 from raftlog.config.node import Settings
+from raftlog.core.metadata.image import MetadataImage
 from raftlog.core.tiering.owners import NOT_FOUND, Link, has_claimed, link_key, refusal, tokens_of
 from raftlog.environment import Clock, ObjectStore
 from raftlog.errors import ObjectMissing, StoreError
-from raftlog.ids import REMOTE_METADATA_TOPIC
+from raftlog.ids import NO_NODE, REMOTE_METADATA_TOPIC, NodeId
 from raftlog.storage.archived_cluster import read_owner
 
 CONFIRMING: Final = "confirming the claim of the archive"
@@ -28,6 +29,12 @@ PAUSE_MS_MAX: Final = 2000
 
 class Refused(StoreError):
     """The store has answered, and the archive is missing or not this cluster's. The message says what to do."""
+
+
+def keeper_of(image: MetadataImage) -> NodeId:
+    """Return the broker that should look after the archive, or NO_NODE."""
+    partition = image.partition((REMOTE_METADATA_TOPIC, 0))
+    return NO_NODE if partition is None else partition.leader
 
 
 class Claim:
@@ -59,8 +66,7 @@ class Claim:
     @property
     def is_keeper(self) -> bool:
         """True if this broker looks after the archive for its cluster. For a moment two brokers may think so."""
-        partition = self._metadata.image.partition((REMOTE_METADATA_TOPIC, 0))
-        return partition is not None and partition.leader == self._settings.node_id and not self._is_cut_off()
+        return keeper_of(self._metadata.image) == self._settings.node_id and not self._is_cut_off()
 
     @property
     def generation_min(self) -> int:

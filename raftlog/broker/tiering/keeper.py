@@ -8,13 +8,14 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Final
 
 from raftlog.background import BackgroundTasks
 from raftlog.broker.cluster.controller_channel import ControllerRequests
 from raftlog.broker.cluster.metadata import MetadataFollower
 from raftlog.broker.tiering.archive import Archive
-from raftlog.broker.tiering.claim import Refused
+from raftlog.broker.tiering.claim import Refused, keeper_of
 from raftlog.broker.tiering.deleted_topics import DeletedTopics
 from raftlog.broker.tiering.removals import Removals
 from raftlog.broker.tiering.renewals import QUIET_FAILURES, Renewals
@@ -25,6 +26,7 @@ from raftlog.core.tiering.envelope import NewerFormat
 from raftlog.core.tiering.owners import ALL_BROKERS
 from raftlog.core.tiering.state import Head, Stamp, State, carried_settings, encode_state, is_archived, state_key
 from raftlog.errors import ObjectDamaged, StorageError, StoreError
+from raftlog.ids import NO_NODE
 from raftlog.slices import in_slices
 from raftlog.storage.archived_cluster import read_state, state_keys
 
@@ -46,6 +48,8 @@ class Keeper:
         self._deleted = DeletedTopics(archive, removals, metadata, lambda: self._written if self.is_active else None)
         self._seen = metadata.image
         self._written: State | None = None  # The last state that this keeper wrote since it was elected.
+        self._last_stamp: Stamp | None = None  # The stamp of the last state that this broker wrote. An election does not reset it.
+        self._is_answerable = False  # True if no other broker is known to write the last changes.
         self._compared_ms = 0  # When that was last known to be the newest one in the store.
         self._changed_offset = self._urgent_offset = 0  # The images with the last change, and with the last one that can't wait.
         self._changed_ms: int | None = None  # Since when changes have been waiting.
@@ -68,8 +72,10 @@ class Keeper:
 
     @property
     def has_urgent_changes(self) -> bool:
-        """True if the archive may lack changes that a restore should have."""
-        return self.is_active and (self._written is None or not self.has_state or self._urgent_offset > self._written.image.offset)
+        """After `leave`: True if the archive may lack changes that a restore should have, also if this broker is no longer the keeper."""
+        claim, stamp = self._archive.claim, self._last_stamp
+        is_written = stamp is not None and stamp.generation == claim.generation and claim.is_current and stamp.offset >= self._urgent_offset
+        return self._is_answerable and not is_written
 
     def behind_ms(self) -> int:
         """Return for how long changes of the metadata have been waiting for the archive. A new keeper counts from its election."""
@@ -85,11 +91,16 @@ class Keeper:
             background.spawn(lasting(self._deleted.run, "looking after deleted topics in the archive"))
             background.spawn(lasting(self._share_snapshots, "copying the snapshot of the remote segments to the archive"))
 
+    def leave(self) -> None:
+        """Note that a clean stop begins. The next keeper may be stopping, too, so this one answers for all changes until it has closed."""
+        self._is_answerable |= keeper_of(self._seen) == self._archive.settings.node_id
+
     async def finish(self) -> None:
-        """Before a clean stop, write the changes that can't wait. Raises StoreError."""
-        if self.has_urgent_changes:
-            async with self._writing:
-                await self._write()
+        """After `leave`, try to write the changes that can't wait."""
+        async with self._writing:
+            if self.is_active and self.has_urgent_changes:
+                with suppress(StoreError):
+                    await self._write()
 
     async def _share_snapshots(self) -> None:
         archive, failure_count = self._archive, 0
@@ -107,6 +118,10 @@ class Keeper:
         is_urgent = _is_urgent(before, image, delta)
         if is_urgent:
             self._urgent_offset = image.offset
+        if keeper_of(image) in (self._archive.settings.node_id, NO_NODE):
+            self._is_answerable |= is_urgent
+        elif not self._archive.is_leaving:
+            self._is_answerable = False
         if is_urgent or delta.changed_topics or delta.changed_brokers:
             self._changed_offset = image.offset
             if self._changed_ms is None and self.is_active:
@@ -164,7 +179,7 @@ class Keeper:
         rest_ms = (clock.monotonic_ms() - start_ms) * REST_FACTOR
         await archive.claim.confirm()
         await archive.put_checked(key, content)
-        self._written, self._compared_ms = State(head, image), clock.monotonic_ms()
+        self._written, self._last_stamp, self._compared_ms = State(head, image), stamp, clock.monotonic_ms()
         self._changed_ms = taken_ms if self._changed_offset > image.offset else None
         if old := [each for each in keys if each != key][STATES_KEPT - 1 :]:
             await archive.store.delete(old)

@@ -8,6 +8,7 @@ from raftlog.broker.replication.partition import Partition
 from raftlog.broker.replication.replicas import ReplicaManager
 from raftlog.broker.tiering.archive import Archive
 from raftlog.broker.tiering.copies import Copies
+from raftlog.broker.tiering.keeper import Keeper
 from raftlog.broker.tiering.led import Mode, is_excluded
 from raftlog.ids import NO_NODE, REMOTE_METADATA_TOPIC
 from raftlog.protocol.archive_report import LEFT_NOTHING, LEFT_SOMETHING
@@ -19,8 +20,9 @@ logger = logging.getLogger(__name__)
 class Leaving:
     """Made when the stop begins, because the broker gives up its partitions before the last records have arrived."""
 
-    def __init__(self, archive: Archive, replicas: ReplicaManager, copies: Copies) -> None:
-        self.lacks_metadata = False
+    def __init__(self, archive: Archive, replicas: ReplicaManager, copies: Copies, keeper: Keeper) -> None:
+        keeper.leave()
+        self._keeper = keeper
         self._archive = archive
         self._replicas = replicas
         self._led = {each: copy.led for each in replicas.hosted() if (copy := copies.of(each)) is not None}
@@ -30,7 +32,7 @@ class Leaving:
     def log(self) -> None:
         """Call this when clients can't write any more."""
         archive, names = self._archive, [each.name for each in self._replicas.hosted() if self._is_lacking(each)]
-        if archive.settings.archive_read_only or (archive.is_claimed and not names and not self.lacks_metadata):
+        if archive.settings.archive_read_only or (archive.is_claimed and not names and not self._keeper.has_urgent_changes):
             logger.info(LEFT_NOTHING)
         elif not archive.is_claimed:
             logger.warning("%s any of the records: it has not confirmed this cluster's claim", LEFT_SOMETHING)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from typing import Final
 
 from raftlog.broker.replication.partition import Partition
@@ -48,6 +49,11 @@ class ProgressWriter:
                 failure_count, self._copies.has_news = failure_count + 1, True
                 if failure_count > QUIET_FAILURES:
                     archive.failed(REPORTING, error)
+
+    async def finish(self) -> None:
+        """Before a clean stop, try to write once more."""
+        with suppress(StoreError):
+            await self.write()
 
     async def write(self) -> None:
         """Raises StoreError."""

@@ -12,6 +12,7 @@ from raftlog.core.tiering.retention import PARTS_PER_SLICE
 from raftlog.core.tiering.segments import RemoteName, RemotePartition, RemoteSegment
 from raftlog.core.tiering.status import Stored
 from raftlog.core.tiering.waiting import Waiting
+from raftlog.environment import Clock
 from raftlog.ids import Offset
 from raftlog.storage.extracts import Extract
 from raftlog.storage.log import Log
@@ -37,6 +38,7 @@ class Tier:
         self.checked: object = None  # The state of the segments that was last compared with the store. See checks.py.
         self.next_check: tuple[object, int] | None = None  # A later state, and the monotonic time at which it is compared.
         self.counted: tuple[object, Stored, Stored] | None = None  # See status.py.
+        self._gap: tuple[Offset, int] | None = None  # Where the archive has a gap, and the monotonic time from which that is a problem.
         self._basis: tuple[object, ...] = ()
 
     def _state(self, remote: RemotePartition) -> tuple[object, ...]:
@@ -96,14 +98,27 @@ class Tier:
             return False
         return log.segments.bases[1] <= min(self.copied_end, log.flusher.recovery_point) and is_beyond_local(log, now_ms=now_ms)
 
-    def is_blocked(self, catalog: Catalog, *, now_ms: int) -> bool:
-        """Return True if this follower keeps its first segment because the archive has a gap there."""
-        log = self.partition.log
+    def note_gap(self, catalog: Catalog, *, until_ms: int) -> None:
+        """Give the leader until this monotonic time to fill a gap that is new. It does so if it still has the records."""
+        if not self._has_gap(catalog):
+            self._gap = None
+        elif self._gap is None or self._gap[0] != self.copied_end:
+            self._gap = (self.copied_end, until_ms)
+
+    def is_blocked(self, catalog: Catalog, clock: Clock) -> bool:
+        """Return True if this follower keeps its first segment because the archive has a lasting gap there."""
+        is_lasting = self._gap is not None and self._gap[0] == self.copied_end and self._gap[1] <= clock.monotonic_ms()
+        return is_lasting and self._has_gap(catalog) and is_beyond_local(self.partition.log, now_ms=clock.trusted_wall_ms())
+
+    def _has_gap(self, catalog: Catalog) -> bool:
+        """Return True if the archive has later records than this follower's first segment, but not all of that."""
+        log, remote, end_offset = self.partition.log, catalog.of(self.name), self.partition.high_watermark
         if self.partition.leading is not None or len(log.segments) < 2 or not log.config.remote_storage_enable or not self.is_current(catalog):
             return False
-        next_start = catalog.of(self.name).next_start(self.copied_end)  # A follower that has not reached it only lags.
-        has_gap = self.copied_end < log.segments.bases[1] and next_start is not None and next_start <= self.partition.high_watermark
-        return has_gap and is_beyond_local(log, now_ms=now_ms)
+        if self.copied_end >= log.segments.bases[1] or (next_start := remote.next_start(self.copied_end)) is None or next_start > end_offset:
+            return False
+        part = remote.part_at(self.copied_end, log.epochs, end_offset=end_offset)
+        return part is None or part.end_offset < end_offset  # Otherwise the follower only lags, and has not reached the end of that segment.
 
     def holders_of_oldest(self, catalog: Catalog) -> list[RemoteSegment]:
         """Return the remote segments with the records of the first local one, which `may_trim` allows to go."""
@@ -111,11 +126,14 @@ class Tier:
         parts = catalog.of(self.name).parts_from(log.log_start_offset, log.epochs, end_offset=self.partition.high_watermark, is_whole=True)
         return [part.segment for part in takewhile(lambda part: part.start_offset < log.segments.bases[1], parts)]
 
-    def roll_if_expired(self, *, now_ms: int) -> None:
-        """Close the only segment if the local retention would delete it, so that it is uploaded. Raises KafkaStorageError."""
+    def roll_if_expired(self, *, now_ms: int) -> bool:
+        """Close the only segment and return True if the local retention would delete it, so that it is uploaded. Raises KafkaStorageError."""
         log = self.partition.log
-        if len(log.segments) == 1 and log.segments.active.size_bytes and is_beyond_local(log, now_ms=now_ms):
-            log.roll()
+        is_uploaded = log.config.remote_storage_enable and not log.config.remote_log_copy_disable
+        if not (is_uploaded and len(log.segments) == 1 and log.segments.active.size_bytes and is_beyond_local(log, now_ms=now_ms)):
+            return False
+        log.roll()
+        return True
 
 
 def is_beyond_local(log: Log, *, now_ms: int) -> bool:

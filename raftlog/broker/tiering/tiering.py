@@ -43,11 +43,13 @@ from raftlog.core.tiering.status import Status
 from raftlog.environment import Environment
 from raftlog.errors import CorruptMessage, KafkaStorageError, StorageError, StoreError
 from raftlog.ids import REMOTE_METADATA_TOPIC
+from raftlog.slices import Turns
 from raftlog.storage.manager import LogManager
 from raftlog.storage.stores.opening import open_store
 
-LAST_UPLOADS_MS: Final = 1500  # At a clean stop.
-LAST_PROGRESS_MS: Final = 500
+FINISH_MS: Final = 2000  # At a clean stop.
+LAST_UPLOADS_MS: Final = 1500  # The rest is for the last report of the progress.
+TRIMS_PER_TURN: Final = 4  # All partitions get the answers of the store and the catalog at once.
 SYNCING: Final = f"reading {REMOTE_METADATA_TOPIC}"
 UPLOADING: Final = "uploading to the archive"
 TRIMMING: Final = "deleting local segments that are in the archive"
@@ -97,6 +99,7 @@ class Tiering:
         self._replicas = replicas
         self._metadata = metadata
         self._leaving: Leaving | None = None
+        self._trims = Turns(TRIMS_PER_TURN)
         self._busy: set[tuple[str, Tier]] = set()
         self._retention_ms = environment.clock.expiry_ms()  # When the retention was last applied.
         self._background, self._work = BackgroundTasks(), BackgroundTasks()
@@ -137,9 +140,16 @@ class Tiering:
     async def finish(self) -> None:
         """Before a clean stop, upload what is waiting. This takes two seconds at most."""
         self.archive.is_leaving = True
-        self._leaving = Leaving(self.archive, self._replicas, self.copies)
+        self._leaving = Leaving(self.archive, self._replicas, self.copies, self.keeper)
         if not self.archive.claim.generation:  # It has never been allowed to write.
             return
+        self._background.spawn(self.keeper.finish())  # Beside the uploads, because a state takes several requests.
+        with suppress(TimeoutError):
+            async with asyncio.timeout(FINISH_MS / 1000):
+                await self._upload_last()
+                await asyncio.gather(self.progress.finish(), self.keeper.finish())  # The metadata may have changed during the uploads.
+
+    async def _upload_last(self) -> None:
         self.archive.is_stopping = True
         with suppress(TimeoutError):
             async with asyncio.timeout(LAST_UPLOADS_MS / 1000):
@@ -150,11 +160,6 @@ class Tiering:
                     await self.copies.work.wait()
                     await self._work.wait()
         self.archive.is_stopping = False
-        with suppress(TimeoutError, StoreError):
-            async with asyncio.timeout(LAST_PROGRESS_MS / 1000):
-                await self.progress.write()
-                await self.keeper.finish()
-        self._leaving.lacks_metadata = self.keeper.has_urgent_changes
 
     async def close(self) -> None:
         if self._leaving is not None:
@@ -215,18 +220,19 @@ class Tiering:
         partition, clock = tier.partition, self.archive.clock
         await tier.update(catalog)
         tier.note_time(now_ms=clock.wall_ms())
+        tier.note_gap(catalog, until_ms=clock.monotonic_ms() + self.archive.settings.archive_interval_ms)
         known = self._metadata.image.partition(partition.name)
         if known is not None and self.archive.settings.node_id in known.isr and not self._replicas.is_cut_off:
             tier.note_in_sync(now_ms=clock.wall_ms())
         if partition.leading is not None and partition.log.config.remote_storage_enable:
             await self.removals.move_start(tier, catalog.of(tier.name), applies_retention=applies_retention)
+        if applies_retention and self._is_hosted(partition) and tier.roll_if_expired(now_ms=clock.trusted_wall_ms()):
+            await asyncio.sleep(0)  # It has created files.
         if not self._is_hosted(partition):
             return
-        if applies_retention and partition.log.config.remote_storage_enable and not partition.log.config.remote_log_copy_disable:
-            tier.roll_if_expired(now_ms=clock.trusted_wall_ms())
         for kind, is_due, work in (
             (UPLOADING, self.uploads.due_end(tier) is not None, self.uploads.upload_all),
-            (TRIMMING, any(ask(catalog, now_ms=clock.trusted_wall_ms()) for ask in (tier.may_trim, tier.is_blocked)), self._trim),
+            (TRIMMING, tier.may_trim(catalog, now_ms=clock.trusted_wall_ms()) or tier.is_blocked(catalog, clock), self._trim),
             (REMOVING, self.removals.needless(tier, catalog.of(tier.name)), self.removals.remove_needless),
             (CHECKING, is_check_due(self.archive, tier, catalog.of(tier.name)), partial(check, self.archive)),
         ):
@@ -256,10 +262,13 @@ class Tiering:
         def is_archived() -> bool:
             return may_trim() and tier.holders_of_oldest(archive.topic.catalog) == checked
 
-        if tier.is_blocked(archive.topic.catalog, now_ms=archive.clock.trusted_wall_ms()):
+        if tier.is_blocked(archive.topic.catalog, archive.clock):
             raise Incomplete(f"the archive lacks offset {tier.copied_end} of {tier.name}. Let broker {archive.settings.node_id} lead, which has it")
         checked = None
-        while may_trim():
+        while True:
+            await self._trims.wait()
+            if not may_trim():
+                return
             if not is_archived():
                 checked = tier.holders_of_oldest(archive.topic.catalog)
                 await require_all(archive, tier.name, checked)
