@@ -1,17 +1,20 @@
-"""Version 1 of all objects of an archive, and of the catalog's snapshot. The sample never changes: later releases must restore it."""
+"""Version 1 of all objects of an archive, and of the catalog's snapshot. The samples never change: later releases must read them."""
 
 import shutil
 from pathlib import Path
 
 import pytest
 
+from raftlog.core.tiering import owners, records
 from raftlog.core.tiering.catalog import SNAPSHOT_KEY, Catalog
+from raftlog.core.tiering.envelope import unpack
 from raftlog.local.ports import free_ports
 from raftlog.local.restore import RestoreOptions, restore_cluster
 from raftlog.slices import at_once
 from tests.restored import in_kit
 
 SAMPLE = Path(__file__).with_name("archive-1")
+MARKS = Path(__file__).with_name("archive-marks-1")  # It continues SAMPLE: a segment is marked, and a restore takes the archive over.
 
 
 @pytest.mark.long
@@ -33,3 +36,17 @@ def test_the_bucket_is_restored(tmp_path: Path) -> None:
 def test_the_snapshot_of_the_catalog() -> None:
     (partition,) = at_once(Catalog.from_snapshot((SAMPLE / "bucket" / SNAPSHOT_KEY).read_bytes())).partitions.values()
     assert (str(partition.name), [(each.start_offset, each.end_offset) for each in partition.finished]) == ("orders-0", [(0, 3), (3, 6)])
+
+
+def test_a_mark_as_a_record_and_in_a_snapshot() -> None:
+    replayed = at_once(Catalog.from_snapshot((SAMPLE / "bucket" / SNAPSHOT_KEY).read_bytes()))
+    replayed.replay(records.decode((MARKS / "mark.record").read_bytes()))
+    for catalog in (replayed, at_once(Catalog.from_snapshot((MARKS / "marked.snapshot").read_bytes()))):
+        (partition,) = catalog.partitions.values()
+        assert [partition.is_marked(each) for each in partition.finished] == [True, False]
+
+
+def test_the_link_of_a_restore_names_the_former_owner() -> None:
+    paths = (max((SAMPLE / "bucket" / "raftlog" / "owners").iterdir()), MARKS / "restore.link")
+    former, link = (unpack(path.name, path.read_bytes(), owners.Link, version=owners.VERSION) for path in paths)
+    assert (link.returns_to, link.former_ids, link.generation) == (former.token, (former.cluster_id,), former.generation + 1)
