@@ -397,20 +397,22 @@ def iterate_records(batch: Buffer, *, size_bytes_max: int | None = None) -> Iter
     """
     header = parse_header(batch)
     payload = memoryview(batch)[HEADER_BYTES : header.size_bytes]
-    if size_bytes_max is None or not header.compression:
+    position, whole = 0, payload.obj
+    if not header.compression and isinstance(whole, bytes) and len(whole) == header.size_bytes:
+        content, position = whole, HEADER_BYTES  # A large batch comes alone. Copying it would hold the event loop.
+    elif size_bytes_max is None or not header.compression:
         content = decompress(payload, header.compression)
     else:
         content = bytes(decompress_bounded(payload, header.compression, size_bytes_max=size_bytes_max))
     try:
-        yield from _decode(content, header)
+        yield from _decode(content, position, header)
     except (IndexError, UnicodeDecodeError):
         raise CorruptMessage(f"a record of the batch at offset {header.base_offset} is malformed") from None
 
 
-def _decode(content: bytes, header: BatchHeader) -> Iterable[Record]:
+def _decode(content: bytes, position: int, header: BatchHeader) -> Iterable[Record]:
     base_offset, base_timestamp_ms = header.base_offset, header.base_timestamp_ms
     fixed_timestamp_ms = header.max_timestamp_ms if header.is_log_append_time else None
-    position = 0
     for _ in range(header.record_count):
         size_bytes, position = read_varint(content, position)
         end = position + size_bytes

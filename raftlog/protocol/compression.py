@@ -20,6 +20,7 @@ from raftlog.errors import CorruptMessage, MessageTooLarge
 OUTPUT_BYTES_MIN: Final = 1 << 16  # The first guess of the decompressed size, if the data does not give it.
 OUTPUT_GROWTH: Final = 4  # Each further guess is larger by this factor.
 MAPPED_BYTES_MIN: Final = 1 << 23  # A larger output is mapped. A bytearray is filled with zeros first, while no other thread runs.
+MAPPED_GROWTH: Final = 2  # Larger steps would waste address space, which may be limited.
 
 XERIAL_MAGIC: Final = b"\x82SNAPPY\x00"
 _XERIAL_HEADER: Final = XERIAL_MAGIC + struct.pack(">ii", 1, 1)  # Version, oldest compatible version.
@@ -107,7 +108,7 @@ def decompress_bounded(data: Buffer, compression: int, *, size_bytes_max: int) -
             if size_bytes >= size_bytes_max:
                 raise _too_large(size_bytes_max) from None
             del output  # Before the larger one is allocated.
-            size_bytes = min(size_bytes * OUTPUT_GROWTH, size_bytes_max)
+            size_bytes = min(size_bytes * (OUTPUT_GROWTH if size_bytes < MAPPED_BYTES_MIN else MAPPED_GROWTH), size_bytes_max)
 
 
 def _too_large(size_bytes_max: int) -> MessageTooLarge:

@@ -17,7 +17,7 @@ from raftlog.core.metadata.image import MetadataImage
 from raftlog.environment import Environment
 from raftlog.errors import RaftlogError, StorageError, WrongDirectory
 from raftlog.ids import NO_NODE, NodeId
-from raftlog.protocol import newer_schemas  # noqa: F401  # Loading it for a request would hold the event loop too long.
+from raftlog.protocol.schema_modules import schema_module
 from raftlog.quorum.membership.controllers import Controllers
 from raftlog.quorum.repair.lineage import lineage_of
 from raftlog.server.authorization.access import Access
@@ -37,6 +37,7 @@ LOGS_CLOSE_TIMEOUT_MS: Final = (
 )
 
 logger = logging.getLogger(__name__)
+schema_module("raftlog.protocol.newer_schemas")  # Loading it for a request would hold the event loop too long.
 
 
 class NodeFailed(RaftlogError):
