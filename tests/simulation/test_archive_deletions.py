@@ -266,6 +266,41 @@ async def test_a_follower_reports_no_gap_that_the_leader_is_filling(scene: Scene
     await scene.until_remote(3)
 
 
+@pytest.mark.parametrize("fault", [StoreFault.DOWN, StoreFault.HANGS])
+@on_stage(3)
+async def test_a_follower_does_not_ask_to_lead_while_the_leader_has_the_records(scene: Scene, fault: StoreFault) -> None:
+    await archived(scene, 2, 3)
+    del scene.store.objects[scene.keys(".log")[0]]
+    scene.store.set_fault(fault, only=lambda method, key: method == "put" and key.startswith(TOPIC))
+    await take(scene)
+    await scene.configure(**ON)
+    await asyncio.sleep(4 * INTERVAL_S)
+    assert scene.log(2).log_start_offset == 0
+    assert "Let broker" not in str(scene.tiering(3).archive.problems)
+
+
+@on_stage(3, archive_interval_ms=20_000, auto_leader_rebalance_enable="false")
+async def test_a_follower_reports_a_marked_segment_that_ends_at_the_high_watermark(scene: Scene) -> None:
+    await scene.create(2, 3, local_retention_bytes=-2, segment_bytes=100_000)
+    await scene.write(3)
+    await asyncio.sleep(0.2)
+    scene.log(3).roll()  # Replicas roll at different offsets.
+    await scene.write(3)
+    await scene.until_uploaded()
+    await scene.move_to(3, 2)
+    scene.log(2).roll()
+    await scene.cluster.stop(2)
+    await scene.configure(local_retention_bytes=600)
+    await scene.until(lambda: scene.log(3).log_start_offset == 3)
+    (indexes,) = scene.keys(".indexes")
+    del scene.store.objects[indexes]
+    await take(scene)
+    await scene.configure(local_retention_bytes=0)
+    await scene.start(2)
+    await asyncio.sleep(30)
+    await scene.until(lambda: "Let broker 2 lead" in str(scene.tiering(2).archive.problems))
+
+
 def test_a_controller_that_was_replaced_does_not_confirm_that_tiering_is_off(monkeypatch: pytest.MonkeyPatch) -> None:
     @on_stage(3)
     async def play(scene: Scene) -> None:

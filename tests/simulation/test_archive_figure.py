@@ -16,11 +16,12 @@ from raftlog.broker.tiering.report import report, unarchived_ms
 from raftlog.doctor.checks.archive import archive_notes, check_archive
 from raftlog.doctor.facts import Facts
 from raftlog.protocol.archive_report import LEFT_NOTHING
+from raftlog.protocol.messages import ApiKey
 from raftlog.slices import at_once
 from raftlog.storage.archived_cluster import read_state, take_over
 from raftlog.testing.simulation.memory_store import StoreFault
 from tests.simulation.cluster.tiering.backup import read_backup
-from tests.simulation.cluster.tiering.scenes import BROKER_CONFIGS, TOPIC, Scene, on_stage
+from tests.simulation.cluster.tiering.scenes import BROKER_CONFIGS, TOPIC, TOPIC_CONFIGS, Scene, on_stage
 from tests.simulation.test_archive_histories import backup_of, records_of
 
 BOTH_KINDS = pytest.mark.parametrize("configs", [{"remote_storage_enable": "false"}, {"local_retention_bytes": -2}], ids=["copied", "tiered"])
@@ -148,16 +149,40 @@ async def test_a_broker_says_at_its_stop_what_the_archive_lacks(scene: Scene, co
     assert text in await last_words(scene)
 
 
-@pytest.mark.parametrize("is_changed", [True, False])
-@on_stage(3)
-async def test_a_keeper_that_is_replaced_during_its_stop_still_says_what_it_has_not_written(scene: Scene, is_changed: bool) -> None:
+async def keeper_besides_controller(scene: Scene) -> int:
+    """Make a topic on node 1, and return a keeper that is another node."""
     await scene.create(1)
     await until_archived(scene)
-    if keeper_of(scene.cluster.newest) == 1:  # It is the controller, too.
+    if keeper_of(scene.cluster.newest) == 1:
         await scene.cluster.stop(1)
         await scene.start(1)
         await until_archived(scene)
-    keeper = keeper_of(scene.cluster.newest)
+    await asyncio.sleep(1)
+    return keeper_of(scene.cluster.newest)
+
+
+@pytest.mark.parametrize("wait_s", [0.1, 0.5, 1, 3])
+@on_stage(3)
+async def test_a_change_that_a_cut_off_keeper_has_missed_is_written_or_warned_of(scene: Scene, wait_s: float) -> None:
+    cluster, keeper = scene.cluster, await keeper_besides_controller(scene)
+    for other in {1, 2, 3} - {keeper}:
+        cluster.network.cut(keeper, other)
+        cluster.network.cut(other, keeper)
+    config = {"name": "retention.ms", "value": str(10**10), "config_operation": 0}
+    port = next(port for port in cluster.bootstrap_ports() if cluster.node_at(port) == 1)
+    resources = [{"resource_type": TOPIC_CONFIGS, "resource_name": TOPIC, "configs": [config]}]
+    assert not (await scene.ask(port, ApiKey.INCREMENTAL_ALTER_CONFIGS, {"resources": resources})).responses[0].error_code
+    await asyncio.sleep(wait_s)
+    with mock.patch.object(leaving, "logger") as logger:
+        await asyncio.gather(*map(cluster.stop, (1, 2, 3)))
+    state = await read_state(scene.store.client(), notice=pytest.fail)
+    assert "retention.ms" in state.image.topic_configs(TOPIC) or "the last changes of topics" in str(logger.warning.call_args_list)
+
+
+@pytest.mark.parametrize("is_changed", [True, False])
+@on_stage(3)
+async def test_a_keeper_that_is_replaced_during_its_stop_still_says_what_it_has_not_written(scene: Scene, is_changed: bool) -> None:
+    keeper = await keeper_besides_controller(scene)
     scene.store.set_fault(StoreFault.HANGS, only=lambda _, key: key.startswith("raftlog/state/"))
     if is_changed:
         await scene.configure(retention_ms=10**10)

@@ -24,7 +24,7 @@ from raftlog.core.metadata.entities import EMPTY
 from raftlog.core.metadata.image import MetadataDelta, MetadataImage
 from raftlog.core.tiering.envelope import NewerFormat
 from raftlog.core.tiering.owners import ALL_BROKERS
-from raftlog.core.tiering.state import Head, Stamp, State, carried_settings, encode_state, is_archived, state_key
+from raftlog.core.tiering.state import Head, Stamp, State, carried_settings, encode_state, is_archived, state_key, state_stamp
 from raftlog.errors import ObjectDamaged, StorageError, StoreError
 from raftlog.ids import NO_NODE
 from raftlog.slices import in_slices
@@ -33,6 +33,7 @@ from raftlog.storage.archived_cluster import read_state, state_keys
 WRITING: Final = "writing the cluster's metadata to the archive"
 STATES_KEPT: Final = 5
 PAUSE_MS_MAX: Final = 2000  # Between two looks at the metadata. At most a tenth of `archive.interval.ms` is used.
+LOOK_MS: Final = 100  # Between two looks for the keeper's state, at the stop of another broker.
 REST_FACTOR: Final = 10  # The pause after a state is so many times as long as its encoding took, up to a fifth of the interval.
 
 logger = logging.getLogger(__name__)
@@ -50,6 +51,7 @@ class Keeper:
         self._written: State | None = None  # The last state that this keeper wrote since it was elected.
         self._last_stamp: Stamp | None = None  # The stamp of the last state that this broker wrote. An election does not reset it.
         self._is_answerable = False  # True if no other broker is known to write the last changes.
+        self._found_offset: int | None = None  # The offset of the store's newest state, if this broker has looked at its stop.
         self._compared_ms = 0  # When that was last known to be the newest one in the store.
         self._changed_offset = self._urgent_offset = 0  # The images with the last change, and with the last one that can't wait.
         self._changed_ms: int | None = None  # Since when changes have been waiting.
@@ -75,7 +77,8 @@ class Keeper:
         """After `leave`: True if the archive may lack changes that a restore should have, also if this broker is no longer the keeper."""
         claim, stamp = self._archive.claim, self._last_stamp
         is_written = stamp is not None and stamp.generation == claim.generation and claim.is_current and stamp.offset >= self._urgent_offset
-        return self._is_answerable and not is_written
+        is_missed = self._found_offset is not None and self._found_offset < self._urgent_offset
+        return (self._is_answerable or is_missed) and not is_written
 
     def behind_ms(self) -> int:
         """Return for how long changes of the metadata have been waiting for the archive. A new keeper counts from its election."""
@@ -101,6 +104,16 @@ class Keeper:
             if self.is_active and self.has_urgent_changes:
                 with suppress(StoreError):
                     await self._write()
+
+    async def await_other(self) -> None:
+        """After `leave`, wait until the keeper has written the changes that this broker knows. It may be cut off, and not know them."""
+        with suppress(StoreError):
+            while not self._is_answerable and (self._found_offset or 0) < self._urgent_offset:
+                if self._found_offset is not None:
+                    await asyncio.sleep(LOOK_MS / 1000)
+                stamps = map(state_stamp, await state_keys(self._archive.store))
+                self._found_offset = next((stamp.offset for stamp in stamps if stamp is not None), 0)
+                await self.finish()  # This broker may have been elected meanwhile.
 
     async def _share_snapshots(self) -> None:
         archive, failure_count = self._archive, 0

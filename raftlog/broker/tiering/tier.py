@@ -118,7 +118,8 @@ class Tier:
         if self.copied_end >= log.segments.bases[1] or (next_start := remote.next_start(self.copied_end)) is None or next_start > end_offset:
             return False
         part = remote.part_at(self.copied_end, log.epochs, end_offset=end_offset)
-        return part is None or part.end_offset < end_offset  # Otherwise the follower only lags, and has not reached the end of that segment.
+        only_lags = part is not None and part.end_offset == end_offset < part.segment.end_offset
+        return not only_lags
 
     def holders_of_oldest(self, catalog: Catalog) -> list[RemoteSegment]:
         """Return the remote segments with the records of the first local one, which `may_trim` allows to go."""

@@ -18,6 +18,7 @@ from raftlog.broker.cluster.broker_channels import BrokerChannels
 from raftlog.broker.cluster.controller_channel import ControllerRequests
 from raftlog.broker.cluster.metadata import MetadataFollower
 from raftlog.broker.replication.partition import Partition
+from raftlog.broker.replication.reads import EARLIEST_LOCAL_TIMESTAMP_MS
 from raftlog.broker.replication.replicas import ReplicaManager
 from raftlog.broker.tiering.archive import PARTITIONS_PER_SLICE, QUIET_FAILURES, Archive
 from raftlog.broker.tiering.checks import Incomplete, check, is_check_due, require_all
@@ -41,8 +42,8 @@ from raftlog.config.node import Settings
 from raftlog.core.tiering.catalog import Catalog
 from raftlog.core.tiering.status import Status
 from raftlog.environment import Environment
-from raftlog.errors import CorruptMessage, KafkaStorageError, StorageError, StoreError
-from raftlog.ids import REMOTE_METADATA_TOPIC
+from raftlog.errors import CorruptMessage, KafkaStorageError, RaftlogError, StorageError, StoreError
+from raftlog.ids import REMOTE_METADATA_TOPIC, Offset
 from raftlog.slices import Turns
 from raftlog.storage.manager import LogManager
 from raftlog.storage.stores.opening import open_store
@@ -147,7 +148,7 @@ class Tiering:
         with suppress(TimeoutError):
             async with asyncio.timeout(FINISH_MS / 1000):
                 await self._upload_last()
-                await asyncio.gather(self.progress.finish(), self.keeper.finish())  # The metadata may have changed during the uploads.
+                await asyncio.gather(self.progress.finish(), self.keeper.finish(), self.keeper.await_other())  # The metadata may have changed.
 
     async def _upload_last(self) -> None:
         self.archive.is_stopping = True
@@ -262,7 +263,7 @@ class Tiering:
         def is_archived() -> bool:
             return may_trim() and tier.holders_of_oldest(archive.topic.catalog) == checked
 
-        if tier.is_blocked(archive.topic.catalog, archive.clock):
+        if tier.is_blocked(archive.topic.catalog, archive.clock) and not await self._leader_has(tier, tier.copied_end):
             raise Incomplete(f"the archive lacks offset {tier.copied_end} of {tier.name}. Let broker {archive.settings.node_id} lead, which has it")
         checked = None
         while True:
@@ -274,6 +275,14 @@ class Tiering:
                 await require_all(archive, tier.name, checked)
             elif not await log.drop_oldest(is_archived=is_archived):
                 return
+
+    async def _leader_has(self, tier: Tier, offset: Offset) -> bool:
+        """Return True if the leader says that it has this offset on its disk. Then it fills the gap itself."""
+        topic, index = self._metadata.image.topics.get(tier.name.topic), tier.name.partition
+        with suppress(RaftlogError):
+            if topic is not None and topic.topic_id == tier.name.topic_id:
+                return (await self.archive.topic.offsets(topic, [index], EARLIEST_LOCAL_TIMESTAMP_MS))[index] <= offset
+        return False
 
     def _is_hosted(self, partition: Partition) -> bool:
         return self._replicas.partitions_of(partition.topic_id).get(partition.name.partition) is partition
