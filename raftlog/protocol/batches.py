@@ -398,7 +398,7 @@ def iterate_records(batch: Buffer, *, size_bytes_max: int | None = None) -> Iter
     header = parse_header(batch)
     payload = memoryview(batch)[HEADER_BYTES : header.size_bytes]
     position, whole = 0, payload.obj
-    if not header.compression and isinstance(whole, bytes) and len(whole) == header.size_bytes:
+    if not header.compression and isinstance(whole, bytes) and len(whole) == len(batch) == header.size_bytes:
         content, position = whole, HEADER_BYTES  # A large batch comes alone. Copying it would hold the event loop.
     elif size_bytes_max is None or not header.compression:
         content = decompress(payload, header.compression)

@@ -161,13 +161,14 @@ async def keeper_besides_controller(scene: Scene) -> int:
     return keeper_of(scene.cluster.newest)
 
 
-@pytest.mark.parametrize("wait_s", [0.1, 0.5, 1, 3])
+@pytest.mark.parametrize(("wait_s", "fault"), [(0.1, None), (0.5, None), (1, None), (3, None), (0.1, StoreFault.DOWN), (0.1, StoreFault.HANGS)])
 @on_stage(3)
-async def test_a_change_that_a_cut_off_keeper_has_missed_is_written_or_warned_of(scene: Scene, wait_s: float) -> None:
+async def test_a_change_that_a_cut_off_keeper_has_missed_is_written_or_warned_of(scene: Scene, wait_s: float, fault: StoreFault | None) -> None:
     cluster, keeper = scene.cluster, await keeper_besides_controller(scene)
     for other in {1, 2, 3} - {keeper}:
         cluster.network.cut(keeper, other)
         cluster.network.cut(other, keeper)
+    scene.store.set_fault(fault, only=lambda _, key: key.startswith("raftlog/state/"))
     config = {"name": "retention.ms", "value": str(10**10), "config_operation": 0}
     port = next(port for port in cluster.bootstrap_ports() if cluster.node_at(port) == 1)
     resources = [{"resource_type": TOPIC_CONFIGS, "resource_name": TOPIC, "configs": [config]}]
@@ -175,6 +176,7 @@ async def test_a_change_that_a_cut_off_keeper_has_missed_is_written_or_warned_of
     await asyncio.sleep(wait_s)
     with mock.patch.object(leaving, "logger") as logger:
         await asyncio.gather(*map(cluster.stop, (1, 2, 3)))
+    scene.store.set_fault(None)
     state = await read_state(scene.store.client(), notice=pytest.fail)
     assert "retention.ms" in state.image.topic_configs(TOPIC) or "the last changes of topics" in str(logger.warning.call_args_list)
 

@@ -32,7 +32,7 @@ from raftlog.storage.archived_cluster import read_state, state_keys
 
 WRITING: Final = "writing the cluster's metadata to the archive"
 STATES_KEPT: Final = 5
-PAUSE_MS_MAX: Final = 2000  # Between two looks at the metadata. At most a tenth of `archive.interval.ms` is used.
+PAUSE_MS_MAX: Final = 1000  # Between two looks at the metadata. At most a tenth of `archive.interval.ms` is used.
 LOOK_MS: Final = 100  # Between two looks for the keeper's state, at the stop of another broker.
 REST_FACTOR: Final = 10  # The pause after a state is so many times as long as its encoding took, up to a fifth of the interval.
 
@@ -111,6 +111,7 @@ class Keeper:
             while not self._is_answerable and (self._found_offset or 0) < self._urgent_offset:
                 if self._found_offset is not None:
                     await asyncio.sleep(LOOK_MS / 1000)
+                self._found_offset = self._found_offset or 0  # A store that does not answer proves nothing.
                 stamps = map(state_stamp, await state_keys(self._archive.store))
                 self._found_offset = next((stamp.offset for stamp in stamps if stamp is not None), 0)
                 await self.finish()  # This broker may have been elected meanwhile.

@@ -220,3 +220,10 @@ def test_damaged_records_are_corrupt_or_all_there(data: st.DataObject) -> None:
         batch[position] = data.draw(st.integers(min_value=0, max_value=255))
     with contextlib.suppress(CorruptMessage):
         assert len(batches.decode_batch(batch)) == 3
+
+
+def test_a_view_that_cuts_a_batch_off_is_not_read_beyond_its_end() -> None:
+    batch = batches.encode_batch([Record(0, 0, b"key", b"value")])
+    assert batches.decode_batch(memoryview(batch)) == batches.decode_batch(bytearray(batch))
+    with pytest.raises(CorruptMessage):
+        batches.decode_batch(memoryview(batch)[:-3])
