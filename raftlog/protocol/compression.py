@@ -99,7 +99,7 @@ def decompress_bounded(data: Buffer, compression: int, *, size_bytes_max: int) -
         raise CorruptMessage(f"unknown compression {compression}")
     size_bytes = min(max(len(data) * OUTPUT_GROWTH, OUTPUT_BYTES_MIN), size_bytes_max)
     while True:
-        output = bytearray(size_bytes) if size_bytes < MAPPED_BYTES_MIN else memoryview(mmap.mmap(-1, size_bytes))
+        output = _allocate(size_bytes)
         try:
             return memoryview(output)[: inflate(data, output)]
         except cramjam.DecompressionError as error:
@@ -109,6 +109,14 @@ def decompress_bounded(data: Buffer, compression: int, *, size_bytes_max: int) -
                 raise _too_large(size_bytes_max) from None
             del output  # Before the larger one is allocated.
             size_bytes = min(size_bytes * (OUTPUT_GROWTH if size_bytes < MAPPED_BYTES_MIN else MAPPED_GROWTH), size_bytes_max)
+
+
+def _allocate(size_bytes: int) -> Buffer:
+    """Return a buffer to write into. Raises MemoryError."""
+    try:
+        return bytearray(size_bytes) if size_bytes < MAPPED_BYTES_MIN else memoryview(mmap.mmap(-1, size_bytes))
+    except OSError:  # Callers would blame a file or a connection.
+        raise MemoryError from None
 
 
 def _too_large(size_bytes_max: int) -> MessageTooLarge:

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import contextlib
+import errno
 import random
 import struct
+from unittest import mock
 
 import cramjam
 import pytest
@@ -15,7 +17,7 @@ from raftlog.errors import CorruptMessage, InvalidRecord, MessageTooLarge, Unsup
 from raftlog.protocol import batches
 from raftlog.protocol.batches import Compression, Record
 from raftlog.protocol.checksum import _second_fastest, crc32c, portable_extend
-from raftlog.protocol.compression import compress, decompress
+from raftlog.protocol.compression import compress, decompress, decompress_bounded
 from raftlog.protocol.control_records import ControlType, control_record_key
 
 NOBODY_MINDS = 1 << 30
@@ -227,3 +229,10 @@ def test_a_view_that_cuts_a_batch_off_is_not_read_beyond_its_end() -> None:
     assert batches.decode_batch(memoryview(batch)) == batches.decode_batch(bytearray(batch))
     with pytest.raises(CorruptMessage):
         batches.decode_batch(memoryview(batch)[:-3])
+
+
+def test_a_large_output_without_memory_raises_memory_error() -> None:
+    packed = compress(bytes(20 << 20), Compression.ZSTD)
+    assert len(decompress_bounded(packed, Compression.ZSTD, size_bytes_max=32 << 20)) == 20 << 20
+    with mock.patch("mmap.mmap", side_effect=OSError(errno.ENOMEM, "no memory")), pytest.raises(MemoryError):
+        decompress_bounded(packed, Compression.ZSTD, size_bytes_max=32 << 20)
