@@ -1,8 +1,9 @@
-"""Settings for all tests: fixed input, time limits, patient clusters, and the order for several workers."""
+"""Settings for all tests: fixed input, time limits, patient clusters that end with their file, and the order for several workers."""
 
 from __future__ import annotations
 
 import gc
+import inspect
 import logging
 import re
 import signal
@@ -18,6 +19,8 @@ from hypothesis.internal.conjecture import providers
 from xdist.scheduler import LoadFileScheduling
 
 from raftlog.registry.embedded import stopping_registries
+from raftlog.testing import plugin
+from raftlog.testing.cluster import Cluster, running_clusters
 from raftlog.testing.nodes import TEST_SETTINGS
 from tests.seeds import SEED
 from tests.waiting import PATIENCE, PATIENT
@@ -93,6 +96,33 @@ def patient_clusters(request: pytest.FixtureRequest) -> Iterator[None]:
     needs_failover = KIT in request.path.parents or FAULTS.search(request.path.read_text(encoding="utf-8"))
     with mock.patch.dict(TEST_SETTINGS, {} if needs_failover else PATIENT):
         yield
+
+
+@pytest.fixture(scope="module", autouse=True)
+def no_lasting_clusters() -> Iterator[None]:
+    """Close the clusters that a file leaves behind.
+
+    A patch applies to the whole process. It would also reach the nodes of such a cluster, which keep running in their thread.
+    """
+    yield
+    for cluster in running_clusters.copy():
+        cluster.close()
+
+
+@pytest.fixture(scope="module")
+def raftlog_shared_cluster(raftlog_cluster_options: dict[str, Any], pytestconfig: pytest.Config) -> Iterator[Cluster]:
+    """The fixture of the test kit, for one file only. `scripts/wheel` runs the same tests with one cluster for the whole run."""
+    yield from inspect.unwrap(plugin.raftlog_shared_cluster)(raftlog_cluster_options, pytestconfig)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_fixture_setup(fixturedef: pytest.FixtureDef[Any]) -> Generator[None, object, object]:
+    """Refuse a fixture that shares a cluster between files. It would be closed after the first one."""
+    before = running_clusters.copy()
+    value = yield
+    if fixturedef.scope in ("session", "package") and any(cluster not in before for cluster in running_clusters):
+        pytest.fail(f'the fixture {fixturedef.argname} starts a cluster, so it needs scope="module" or less')
+    return value
 
 
 @pytest.fixture(scope="module", autouse=True)

@@ -119,10 +119,11 @@ class NodeStarter:
         for node_id in list(self.running):
             with contextlib.suppress(Exception):
                 await self.kill(node_id)
-        waiting = asyncio.all_tasks() - {asyncio.current_task()}
-        for task in waiting:
-            task.cancel()
-        await asyncio.gather(*waiting, return_exceptions=True)
+        # A cancelled task may start another one. `Cluster.call` limits the time for this.
+        while waiting := asyncio.all_tasks() - {asyncio.current_task()}:
+            for task in waiting:
+                task.cancel()
+            await asyncio.gather(*waiting, return_exceptions=True)
 
     def _remove(self, node_id: NodeId) -> tuple[Node, MortalEnvironment]:
         if node_id not in self.running:

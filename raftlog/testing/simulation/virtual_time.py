@@ -19,6 +19,7 @@ from raftlog.environment import Clock
 Result = TypeVar("Result")
 
 SIMULATION_EPOCH_MS: Final = 1_700_000_000_000  # The wall clock at the start of a simulation.
+CANCEL_ROUNDS_MAX: Final = 100  # At the end of a run. A cancelled task may start another one.
 
 # The node whose code is running. It is set for a node's first task, and all its tasks and timers inherit it.
 OWNER: Final[contextvars.ContextVar[int | str | None]] = contextvars.ContextVar("owner", default=None)
@@ -206,8 +207,14 @@ def run(main: Coroutine[Any, Any, Result]) -> Result:
 
 
 def _cancel_rest(loop: VirtualTimeLoop) -> None:
-    rest = asyncio.all_tasks(loop)
-    for task in rest:
-        task.cancel()
-    if rest:
+    """End all tasks, also those that start meanwhile.
+
+    The garbage collector would otherwise run their `finally` blocks, at any moment of a later run.
+    """
+    for _ in range(CANCEL_ROUNDS_MAX):
+        rest = asyncio.all_tasks(loop)
+        if not rest:
+            return
+        for task in rest:
+            task.cancel()
         loop.run_until_complete(asyncio.gather(*rest, return_exceptions=True))

@@ -8,7 +8,8 @@ from __future__ import annotations
 import os
 import uuid
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Literal
 
 import pytest
 from confluent_kafka import Producer
@@ -20,7 +21,12 @@ if TYPE_CHECKING:
 SERVERS = os.environ.get("KAFKA_SERVERS", "")
 
 
-@pytest.fixture(scope="session")
+def cluster_scope(fixture_name: str, config: pytest.Config) -> Literal["session", "module"]:
+    """One cluster serves a run of this folder alone. In a larger run, the patches of other tests would reach its nodes."""
+    return "session" if config.rootpath == Path(__file__).parent else "module"
+
+
+@pytest.fixture(scope=cluster_scope)
 def cluster() -> Iterator[Cluster]:
     from raftlog.testing import Cluster
 

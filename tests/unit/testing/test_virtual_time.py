@@ -20,6 +20,24 @@ def test_an_hour_passes_at_once() -> None:
     assert virtual_time.run(sleep_an_hour()) == pytest.approx(3600)
 
 
+def test_a_task_that_starts_at_the_end_of_a_run_is_ended_too() -> None:
+    tasks = []
+
+    async def start_successor(count: int) -> None:
+        try:
+            await asyncio.sleep(3600)
+        finally:
+            if count:
+                tasks.append(asyncio.create_task(start_successor(count - 1)))
+
+    async def main() -> None:
+        tasks.append(asyncio.create_task(start_successor(3)))
+        await asyncio.sleep(1)
+
+    virtual_time.run(main())
+    assert [task.cancelled() for task in tasks] == [True] * 4
+
+
 def test_waiting_for_nothing_is_reported() -> None:
     async def wait_forever() -> None:
         await asyncio.get_running_loop().create_future()
