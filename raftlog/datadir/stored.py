@@ -134,7 +134,7 @@ def read_metadata(directory: Path) -> StoredMetadata:
         for segment in sorted(path.glob(f"*{LOG_SUFFIX}")):
             scan = Scan(0, segment.stat().st_size, crc=True)
             for _, header, batch in _batches(segment, scan):
-                newest_ms = max(newest_ms, header.max_timestamp_ms)
+                newest_ms = max(newest_ms, header.largest_known_ms)
                 if not header.is_control and header.base_offset >= image.offset:
                     records = readable(record.value for record in decode_batch(batch))
                     image, _ = apply_batch(image, records, offset=header.end_offset, epoch=header.leader_epoch)

@@ -44,7 +44,7 @@ _HEADER: Final = struct.Struct(">qiibIhiqqqhii")
 _PATCH: Final = struct.Struct(">qii")
 _AFTER_CRC: Final = struct.Struct(">hiqqqhii")
 _SIZE: Final = struct.Struct(">i")
-_PEEK: Final = struct.Struct(">h12xq")  # Attributes, then the largest timestamp.
+_PEEK: Final = struct.Struct(">h4xqq")  # Attributes, the base timestamp and the largest timestamp.
 _BEFORE_CRC: Final = struct.Struct(">qiibI")  # Base offset, length, leader epoch, magic, CRC.
 READING_HEADER: Final = struct.Struct(">qi9xhi30xi")  # Base offset, length, attributes, last offset delta, record count.
 _unpack_header: Final = _HEADER.unpack_from
@@ -110,6 +110,23 @@ class BatchHeader(NamedTuple):
         return bool(self.attributes & CONTROL)
 
     @property
+    def understates_time(self) -> bool:
+        """True if the header's largest timestamp is before that of the first record.
+
+        Some producers leave the field at -1, and earlier releases stored that. Only the records
+        of such a batch tell its largest timestamp.
+        """
+        if self.max_timestamp_ms >= self.base_timestamp_ms:
+            return False
+        has_all_records = self.record_count > self.last_offset_delta  # Compaction may remove the first.
+        return has_all_records and not self.attributes & (LOG_APPEND_TIME | DELETE_HORIZON)
+
+    @property
+    def largest_known_ms(self) -> int:
+        """The largest timestamp of a record that the header tells."""
+        return self.base_timestamp_ms if self.understates_time else self.max_timestamp_ms
+
+    @property
     def delete_horizon_ms(self) -> int | None:
         """When the tombstones of the batch may be deleted. None until they are compacted for the first time."""
         return self.base_timestamp_ms if self.attributes & DELETE_HORIZON else None
@@ -134,8 +151,8 @@ def parse_header(buffer: Buffer, position: int = 0) -> BatchHeader:
         raise CorruptMessage(f"{len(buffer) - position} bytes are too few for a record batch") from None
 
 
-def peek(buffer: Buffer) -> tuple[int, int]:
-    """Return the attributes and the largest timestamp of the first batch, unchecked. Raises CorruptMessage if the header is cut off."""
+def peek(buffer: Buffer) -> tuple[int, int, int]:
+    """Return the attributes, base timestamp and largest timestamp of the first batch, unchecked. Raises CorruptMessage."""
     try:
         return _PEEK.unpack_from(buffer, CRC_START)
     except struct.error:

@@ -175,6 +175,10 @@ def without_key(records: Sequence[RecordSummary]) -> list[int]:
     return [index for index, record in enumerate(records) if not record.has_key]
 
 
+def largest_timestamp_ms(records: Sequence[RecordSummary]) -> int:
+    return max(record.timestamp_ms for record in records)
+
+
 def out_of_range(records: Sequence[RecordSummary], *, oldest_ms: int, newest_ms: int) -> list[tuple[int, int]]:
     """Return the index and the timestamp of each record whose timestamp is outside these bounds."""
     return [

@@ -165,6 +165,7 @@ class LogAppends(LogState):
         position = group_start = 0
         next_offset, epoch = self.log_end_offset, -1
         group: list[_Placed] = []
+        understated: list[BatchHeader] = []
         now_ms = self._clock.wall_ms()
         while end - position >= HEADER_BYTES and position + size_at(view, position) <= end:
             header = verify(view, position)
@@ -180,10 +181,14 @@ class LogAppends(LogState):
                 self._append((view[group_start:position],), group, position - group_start, epoch, now_ms)
                 group, group_start = [], position
             epoch = header.leader_epoch
+            if header[8] < header[7]:
+                understated.append(header)
             group.append((header, base_offset, header.max_timestamp_ms, view[position : position + size_bytes]))
             position += size_bytes
         if group:
             self._append((view[group_start:position],), group, position - group_start, epoch, now_ms)
+        for header in understated:
+            self.segments.holding(header.base_offset).note_times(header)
 
     def _append(self, buffers: Sequence[Buffer], placed: Sequence[_Placed], size_bytes: int, leader_epoch: LeaderEpoch, now_ms: int) -> None:
         """Write checked batches of one leader epoch at the end, all or none."""

@@ -86,7 +86,8 @@ async def assess(log: Log, *, cleaned_offset: Offset, stable_offset: Offset, now
             await segment.load_ages()
             if changes != log.segments.changes:  # The files may be gone, which is no error of the disk.
                 break
-            if config.min_compaction_lag_ms > 0 and segment.newest()[0] > now_ms - config.min_compaction_lag_ms:
+            newest_ms = segment.newest_ms() if segment.has_understated_times else segment.newest()[0]
+            if config.min_compaction_lag_ms > 0 and newest_ms > now_ms - config.min_compaction_lag_ms:
                 break
             oldest_ms = segment.roll_timestamp_ms()
             is_overdue = is_overdue or (oldest_ms is not None and 0 < oldest_ms < now_ms - config.max_compaction_lag_ms)
@@ -237,6 +238,7 @@ class LogCleaning:
                     survival.aborted.clear()
                     if left is not None:
                         cleaned.write((left,))
+                        cleaned.note_times(parse_header(left))
                         cleaned.added(last_offset=header.last_offset, max_timestamp_ms=parse_header(left).max_timestamp_ms, size_bytes=len(left))
                         await self._throttle.spend(len(left))
         return changed

@@ -87,7 +87,9 @@ async def extract(
     first = (scan.first_epoch if first_epoch == NO_LEADER_EPOCH else first_epoch, scan.start_offset)
     epochs = (first, *(entry for entry in history if entry[1] > start_offset))
     scan.note_time()
-    segment = RemoteSegment(segment_id, scan.start_offset, scan.end_offset, scan.size_bytes, scan.max_timestamp_ms, now_ms, epochs)
+    # A segment without a largest timestamp is searched completely, and its retention counts from now.
+    largest_ms = NO_TIMESTAMP if scan.has_understated_times else scan.max_timestamp_ms
+    segment = RemoteSegment(segment_id, scan.start_offset, scan.end_offset, scan.size_bytes, largest_ms, now_ms, epochs)
     indexes = Indexes(scan.offsets, scan.times, snapshot, format_checkpoint(history or epochs).encode(), scan.aborted)
     return Extract(segment, indexes, tuple(checksums.blocks), scan.record_count)
 
@@ -168,6 +170,7 @@ class _Scan:
         self.first_epoch = NO_LEADER_EPOCH
         self.size_bytes = self.record_count = 0
         self.max_timestamp_ms = self._noted_ms = NO_TIMESTAMP
+        self.has_understated_times = False
         self.offsets, self.times, self.aborted = bytearray(), bytearray(), bytearray()
         self._producers = producers
         self._max_timestamp_offset = start_offset
@@ -182,6 +185,8 @@ class _Scan:
             elif header.base_offset < self.end_offset:
                 raise CorruptMessage(f"offset {header.base_offset} follows offset {self.end_offset - 1}")
             size_bytes, last_offset = header.size_bytes, header.last_offset
+            if header.understates_time:
+                self.has_understated_times = True
             if header.max_timestamp_ms > self.max_timestamp_ms:
                 self.max_timestamp_ms, self._max_timestamp_offset = header.max_timestamp_ms, last_offset
             if self.size_bytes - self._indexed_bytes >= INDEX_INTERVAL_BYTES and last_offset - self.start_offset <= RELATIVE_OFFSET_MAX:

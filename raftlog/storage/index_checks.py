@@ -50,11 +50,12 @@ def fits(index: OffsetIndex, position: int, size_bytes: int) -> Steps[bool]:
     return True
 
 
-def newest_in(scan: Scan, is_wanted: Callable[[], bool]) -> Steps[tuple[int, Offset]]:
+def newest_in(scan: Scan, is_wanted: Callable[[], bool], on_header: Callable[[BatchHeader], None]) -> Steps[tuple[int, Offset]]:
     """Return the largest timestamp in ms that `scan` finds, and the last offset of the first batch that has it. Works in steps."""
     timestamp_ms, offset = NO_TIMESTAMP, 0
     while is_wanted() and (wanted := scan.wanted()) is not None:
         for _, header, _ in scan.feed((yield wanted)):
+            on_header(header)
             if header.max_timestamp_ms > timestamp_ms:
                 timestamp_ms, offset = header.max_timestamp_ms, header.last_offset
     return timestamp_ms, offset

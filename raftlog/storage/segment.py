@@ -157,6 +157,7 @@ class Segment(CheckedSegment):
         keep = bisect_left(self._recent_positions, size_bytes)
         del self._recent_ends[keep:], self._recent_positions[keep:]
         self._hints.clear()
+        self.record_times = []
         self.last_range = None
         if size_bytes == 0:
             self.first_timestamp_ms = None
@@ -220,6 +221,7 @@ class Segment(CheckedSegment):
                     on_batches(found[:count])
                     return f"leader epoch {header.leader_epoch} after {epoch} at offset {header.base_offset}"
                 next_offset, epoch = header.end_offset, header.leader_epoch
+                self.note_times(header)
                 self.added(last_offset=header.last_offset, max_timestamp_ms=header.max_timestamp_ms, size_bytes=header.size_bytes)
             on_batches(found)
         return scan.problem

@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 from typing import Final
 from zlib import crc32
 
 from raftlog.compiled import mypyc_attr
-from raftlog.errors import StorageError
+from raftlog.errors import CorruptMessage, StorageError
 from raftlog.ids import Offset
-from raftlog.protocol.batches import HEADER_BYTES, BatchHeader, parse_header
+from raftlog.protocol.batches import HEADER_BYTES, BatchHeader, iterate_headers, parse_header
 from raftlog.storage import index_checks
 from raftlog.storage.flush_marks import FlushMark
 from raftlog.storage.indexes import (
@@ -103,10 +104,12 @@ class CheckedSegment(SegmentFiles):
 
         start = yield from self.start_for(claimed[1])
         scan = Scan(start, size_bytes, crc=False)
-        found = yield from index_checks.newest_in(scan, is_wanted)
+        found = yield from index_checks.newest_in(scan, is_wanted, self.note_times)
         if found[0] != claimed[0] and start:
             scan = Scan(0, size_bytes, crc=False)
-            found = yield from index_checks.newest_in(scan, is_wanted)
+            found = yield from index_checks.newest_in(scan, is_wanted, self.note_times)
+        elif start and is_wanted():
+            yield from self._note_first_times(start)
         if not is_wanted():
             return
         if found[0] != claimed[0] and scan.problem is None:
@@ -115,6 +118,14 @@ class CheckedSegment(SegmentFiles):
         if found[0] > self.max_timestamp_ms or (is_complete and (found[0] != claimed[0] or found[1] < claimed[1])):
             self.max_timestamp_ms, self.max_timestamp_offset = found[0], max(found[1], self.base_offset)
         self._is_newest_checked = True
+
+    def _note_first_times(self, size_bytes: int) -> Steps[None]:
+        """Look for understated timestamps in the first batches. To look at all would read the whole log. Works in steps."""
+        data = yield 0, min(size_bytes, SEARCH_BYTES)
+        with contextlib.suppress(CorruptMessage):  # A read of these batches reports it.
+            self.note_times(parse_header(data))  # The first batch may be larger than what was read.
+            for _, header in iterate_headers(data):
+                self.note_times(header)
 
     def _report_damage(self, suffix: str) -> None:
         if not self._is_damage_reported:

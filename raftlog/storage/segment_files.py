@@ -8,6 +8,7 @@ from typing import Final, NamedTuple
 from raftlog.compiled import mypyc_attr
 from raftlog.environment import Buffer, File
 from raftlog.ids import NO_TIMESTAMP, Offset
+from raftlog.protocol.batches import BatchHeader
 from raftlog.storage import held
 from raftlog.storage.handles import PartitionDirectory
 from raftlog.storage.indexes import (
@@ -27,6 +28,14 @@ SUFFIXES: Final = (INDEX_SUFFIX, TIME_INDEX_SUFFIX, ABORTED_INDEX_SUFFIX, LOG_SU
 CLEANED: Final = ".cleaned"  # Incomplete: remove it.
 SWAP: Final = ".swap"  # Complete: put it in the place of the segments that it covers.
 DELETED: Final = ".deleted"  # Deleted or replaced: remove it.
+
+
+class RecordTimes(NamedTuple):
+    """Some batches of a segment, and the largest timestamp of all records up to their end."""
+
+    start_offset: Offset
+    end_offset: Offset
+    largest_ms: int
 
 
 class IndexedRange(NamedTuple):
@@ -68,12 +77,14 @@ class SegmentFiles:
         "base_offset",
         "created_ms",
         "first_timestamp_ms",
+        "has_understated_times",
         "index_interval_bytes",
         "is_removed",
         "last_range",
         "marked_bytes",
         "max_timestamp_ms",
         "max_timestamp_offset",
+        "record_times",
         "size_bytes",
         "stage",
         "used",
@@ -103,6 +114,8 @@ class SegmentFiles:
         self.max_timestamp_offset: Offset = self.base_offset
         self._is_newest_known = True  # If False, the two values above are in the time index.
         self._is_newest_checked = True  # If False, they rely on the time index, which may be damaged.
+        self.has_understated_times = False  # If True, records may be newer than these values and the time index say.
+        self.record_times: list[RecordTimes] = []  # What a search has found in such a segment. See timestamps.py.
         self._index: OffsetIndex | None = OffsetIndex(self.base_offset)
         self._time_index: TimeIndex | None = TimeIndex(self.base_offset)
         self.aborted = AbortedIndex()
@@ -221,10 +234,17 @@ class SegmentFiles:
             self._is_newest_known = True
         return self.max_timestamp_ms, self.max_timestamp_offset
 
+    def note_times(self, header: BatchHeader) -> None:
+        """Remember if a batch of this segment has records that are newer than its header says."""
+        if header.understates_time:
+            self.has_understated_times = True
+
     def newest_ms(self) -> int:
-        """Return the largest timestamp, or when the file was last written if no record has one. May block."""
+        """Return the largest timestamp. If the headers do not tell it, the file's last write counts, too. May block."""
         timestamp_ms = self.newest()[0]
-        return timestamp_ms if timestamp_ms >= 0 else self._directory.files.modified_ms(self.path())
+        if timestamp_ms >= 0 and not self.has_understated_times:
+            return timestamp_ms
+        return max(timestamp_ms, self._directory.files.modified_ms(self.path()))
 
     def age_ms(self, now_ms: int) -> int:
         """Return the age of the newest record. If its timestamp is in the future, return that of the last write. May block."""

@@ -18,7 +18,8 @@ from raftlog.broker.tiering.remote_files import READING, RemoteFiles
 from raftlog.broker.tiering.remote_logs import ArchivedLogs
 from raftlog.core.replication.fetch_sessions import FINAL_EPOCH, INITIAL_EPOCH
 from raftlog.errors import ErrorCode
-from raftlog.protocol.batches import Record, encode_batch
+from raftlog.ids import TopicPartition
+from raftlog.protocol.batches import HEADER_BYTES, Compression, Record, build_batch, encode_batch, parse_header
 from raftlog.protocol.messages import ApiKey
 from raftlog.testing.simulation.memory_store import StoreFault
 from tests.simulation.cluster.tiering.scenes import BATCH_BYTES, BROKER_CONFIGS, T0, TOPIC, Scene, on_stage
@@ -358,6 +359,19 @@ async def test_the_longest_wait_delays_neither_an_error_nor_a_stop(scene: Scene)
     waiting = asyncio.ensure_future(fetch(scene, {0: 0}))
     await asyncio.sleep(1)
     await asyncio.wait_for(asyncio.gather(service(scene).close(), waiting), 1)
+
+
+@on_stage()
+async def test_records_are_found_by_time_although_their_header_understates_it(scene: Scene) -> None:
+    await scene.create()
+    for times_ms, claimed_ms in (([T0 + 1, T0 + 50, T0 + 9], -1), ([T0 + 2], T0 + 2)):
+        batch = encode_batch([Record(0, time_ms, None, b"v") for time_ms in times_ms])
+        header = parse_header(batch)._replace(max_timestamp_ms=claimed_ms)
+        batch = build_batch(header, batch[HEADER_BYTES:], compression=Compression.NONE)
+        # This goes past the correction, as a batch of an earlier release has.
+        scene.cluster.nodes[1].broker.replicas.append(TopicPartition(TOPIC, 0), batch, acks=1, timeout_ms=1000)
+    await scene.until_remote()
+    assert [await scene.offset(time_ms) for time_ms in (T0, T0 + 2, T0 + 50, T0 + 51, -3)] == [0, 1, 1, -1, 1]
 
 
 @pytest.mark.parametrize("timestamp", [T0, -3])

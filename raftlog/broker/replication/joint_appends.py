@@ -73,7 +73,7 @@ class JointAppends:
         header = batch[0]
         attributes, producer_id = header[5], header[9]
         gathered_bytes = gathered.size_bytes + size_bytes  # One write goes to one segment.
-        if gathered_bytes > intake.segment_bytes or not intake.is_closed(attributes, header[8], self.now_wall_ms):
+        if gathered_bytes > intake.segment_bytes or not intake.is_closed(attributes, header[7], header[8], self.now_wall_ms):
             return False
         if producer_id >= 0:
             epoch, sequence, in_transaction = header[10], header[11], attributes & TRANSACTIONAL != 0

@@ -299,7 +299,7 @@ class SharePartitionLeader:
         if not log.log_start_offset <= start < self.partition.high_watermark:
             return 0
         found = log.read(start, size_bytes_max=1, end_offset=self.partition.high_watermark, minimum_one_batch=True)
-        return max(self._clock.wall_ms() - parse_header(found).max_timestamp_ms, 0) if found else 0
+        return max(self._clock.wall_ms() - parse_header(found).largest_known_ms, 0) if found else 0
 
     # --- Acknowledging ---
 

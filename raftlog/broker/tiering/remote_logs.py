@@ -31,6 +31,7 @@ BATCHES_PER_SLICE: Final = 100  # A tenth of a millisecond. Each of 32 reads may
 ABORTED_PER_SLICE: Final = 1000
 AHEAD_BLOCKS_MAX: Final = 24  # With 50 ms for each request, they allow more than 400 MiB/s.
 CURSORS_MAX: Final = 1024
+LARGEST_TIMES_MAX: Final = 65_536  # Of segments that do not tell theirs. 300 bytes each.
 READER_MS: Final = 2000  # A consumer shares the memory for reading ahead until it has not fetched for this time.
 
 
@@ -56,6 +57,7 @@ class ArchivedLogs:
         self._files = files
         self._tier_of = tier_of
         self._cursors: OrderedDict[tuple[str, Offset], _Cursor] = OrderedDict()  # The one that was used last comes last.
+        self._largest_ms: OrderedDict[tuple[bytes, Offset, Offset], int] = OrderedDict()  # By segment id and range.
 
     @property
     def fetch_wait_ms(self) -> int:
@@ -265,7 +267,8 @@ class ArchivedLogs:
         log, offset, count = partition.log, 0, 0
         while True:
             while (part := await self._next_part(partition, offset)) is not None:
-                if part.segment.max_timestamp_ms >= timestamp_ms and (found := await self._search_in(partition, part, timestamp_ms)) is not None:
+                claimed_ms = await self._claimed_ms(partition, part)
+                if claimed_ms >= timestamp_ms and (found := await self._search_in(partition, part, timestamp_ms)) is not None:
                     return found
                 offset, count = part.end_offset, count + 1
                 if count % PARTS_PER_SLICE == 0:
@@ -275,10 +278,24 @@ class ArchivedLogs:
             if log.log_start_offset == local_start_offset:  # Otherwise a segment has left the disk meanwhile.
                 return found
 
+    async def _claimed_ms(self, partition: Partition, part: Part) -> int:
+        """Return the largest timestamp of a part, or a later one. If its segment has none, the records are read once."""
+        if part.segment.max_timestamp_ms >= 0:
+            return part.segment.max_timestamp_ms
+        key = (part.segment.id, part.start_offset, part.end_offset)
+        largest_ms = self._largest_ms.get(key)
+        if largest_ms is None:
+            largest_ms = self._largest_ms[key] = await self._largest_in(partition, part)
+            if len(self._largest_ms) > LARGEST_TIMES_MAX:
+                self._largest_ms.popitem(last=False)
+        return largest_ms
+
     async def _search_in(self, partition: Partition, part: Part, timestamp_ms: int) -> TimestampOffset | None:
         source = Source.of(remote_name(partition), part.segment)
-        indexes = await self._files.indexes(source)
-        offset = max(part.start_offset, part.segment.start_offset + indexes.relative_offset_for(timestamp_ms))
+        offset = part.start_offset
+        if part.segment.max_timestamp_ms >= 0:  # Otherwise the time index may lack records, too.
+            indexes = await self._files.indexes(source)
+            offset = max(offset, part.segment.start_offset + indexes.relative_offset_for(timestamp_ms))
         with self._files.checking(source, LOG):
             position = await self._start_for(source, offset)
             while position < source.segment.size_bytes:
@@ -286,7 +303,7 @@ class ArchivedLogs:
                     position += verify(batch).size_bytes
                     if header.base_offset >= part.end_offset:
                         return None
-                    if header.max_timestamp_ms >= timestamp_ms and header.record_count and header.last_offset >= part.start_offset:
+                    if timestamps.may_reach(header, timestamp_ms) and header.last_offset >= part.start_offset:
                         found = await timestamps.first_in_batch(partition.log, header, batch, timestamp_ms, start_offset=part.start_offset)
                         if found is not None:
                             return found
@@ -297,18 +314,20 @@ class ArchivedLogs:
         """Return the first record with the largest timestamp. That of a segment may belong to a record that was deleted or compacted."""
         local = await timestamps.offset_of_max_timestamp(partition.log)
         parts: list[Part] = []
+        claimed_ms: dict[Offset, int] = {}  # By the start of each part.
         while (part := await self._next_part(partition, parts[-1].end_offset if parts else 0)) is not None:
             parts.append(part)
+            claimed_ms[part.start_offset] = await self._claimed_ms(partition, part)
             if len(parts) % PARTS_PER_SLICE == 0:
                 await asyncio.sleep(0)
-        parts.sort(key=lambda part: -part.segment.max_timestamp_ms)
+        parts.sort(key=lambda part: -claimed_ms[part.start_offset])
         largest_ms = 0 if local is None else local.timestamp_ms
-        if not parts or parts[0].segment.max_timestamp_ms < largest_ms:
+        if not parts or claimed_ms[parts[0].start_offset] < largest_ms:
             return local
         for part in parts:
-            if part.segment.max_timestamp_ms < largest_ms:
+            if claimed_ms[part.start_offset] < largest_ms:
                 break
-            if (found := await self._search(partition, part.segment.max_timestamp_ms)) is not None:
+            if (found := await self._search(partition, claimed_ms[part.start_offset])) is not None:
                 return found
             largest_ms = max(largest_ms, await self._largest_in(partition, part))
         return await self._search(partition, largest_ms) or local

@@ -1,7 +1,8 @@
 """The rules of a topic's config for the batches of clients: their compression, and their records' timestamps and keys.
 
 The broker opens a batch only if it must: if the topic has another compression, if the largest timestamp is out of bounds (to
-say which records are), and always if the topic is compacted or limits old timestamps.
+say which records are) or before the first record's (to correct it), and always if the topic is compacted or limits old
+timestamps.
 Source: KIP-280 (keys), KIP-32, KIP-937 (timestamps), KIP-390 (levels), KIP-467 (errors of single records).
 """
 
@@ -15,7 +16,7 @@ from raftlog.environment import Buffer
 from raftlog.errors import CorruptMessage, InvalidRecord, InvalidTimestamp, MessageTooLarge
 from raftlog.protocol.batches import COMPRESSION_MASK, HEADER_BYTES, LOG_APPEND_TIME, BatchHeader, build_batch, peek, validate
 from raftlog.protocol.compression import Compression, compress, decompress_bounded
-from raftlog.protocol.partial_batches import RecordSummary, out_of_range, summarize_records, without_key
+from raftlog.protocol.partial_batches import RecordSummary, largest_timestamp_ms, out_of_range, summarize_records, without_key
 
 DECOMPRESSED_TO_MESSAGE_MAX: Final = 32
 """The largest size of a decompressed batch, as a multiple of `max.message.bytes`: a limit against decompression bombs."""
@@ -60,8 +61,10 @@ class Intake:
         self.message_bytes_max = config.max_message_bytes
         self.content_bytes_max = config.max_message_bytes * DECOMPRESSED_TO_MESSAGE_MAX
 
-    def is_closed(self, attributes: int, max_timestamp_ms: int, now_ms: int) -> bool:
-        """Return whether a batch with these attributes and this largest timestamp can be appended without being opened."""
+    def is_closed(self, attributes: int, base_timestamp_ms: int, max_timestamp_ms: int, now_ms: int) -> bool:
+        """Return whether a batch with these fields in its header can be appended without being opened."""
+        if max_timestamp_ms < base_timestamp_ms:  # sarama left the field at -1 until 2025.
+            return False
         return attributes & self._attributes_mask == self._attributes and max_timestamp_ms - now_ms <= self._ahead_ms_max
 
     def admit(self, records: Buffer, now_ms: int) -> Buffer | UnopenedBatch:
@@ -69,7 +72,8 @@ class Intake:
 
         `now_ms` is wall time. Raises as `validate` and `open`.
         """
-        if self.is_closed(*peek(records), now_ms):
+        attributes, base_timestamp_ms, max_timestamp_ms = peek(records)
+        if self.is_closed(attributes, base_timestamp_ms, max_timestamp_ms, now_ms):
             return records
         headers = validate(records, batch_bytes_max=self.message_bytes_max)
         if len(headers) > 1:
@@ -82,8 +86,9 @@ class Intake:
         return UnopenedBatch(self, bytes(records), headers[0], now_ms)
 
     def open(self, batch: Buffer, header: BatchHeader, *, now_ms: int, content_bytes_max: int | None = None) -> Buffer:
-        """Check the records of a batch and return it in the topic's compression. Offsets, producer and sequence stay.
+        """Check the records of a batch. Return it in the topic's compression, with their largest timestamp in its header.
 
+        Offsets, producer and sequence stay.
         `content_bytes_max` limits the decompressed records. Raises InvalidTimestamp and InvalidRecord, with the errors of
         single records, and MessageTooLarge, also if the batch is too large only after the conversion.
         """
@@ -92,12 +97,16 @@ class Intake:
         try:
             bound = self.content_bytes_max if content_bytes_max is None else content_bytes_max
             content = decompress_bounded(memoryview(batch)[HEADER_BYTES:], header.compression, size_bytes_max=bound)
-            self._check_records(summarize_records(content, header), now_ms)
+            records = summarize_records(content, header)
         except CorruptMessage as error:  # Not retriable: the CRC was right, so the producer wrote it like this.
             raise InvalidRecord(str(error)) from None
+        self._check_records(records, now_ms)
+        corrected = header._replace(max_timestamp_ms=largest_timestamp_ms(records))
         if self._codec is None or header.compression == self._codec:
-            return batch
-        converted = build_batch(header, compress(content, self._codec, level=self._level), compression=self._codec)
+            if corrected.max_timestamp_ms == header.max_timestamp_ms:
+                return batch
+            return build_batch(corrected, bytes(batch[HEADER_BYTES:]), compression=Compression(header.compression))
+        converted = build_batch(corrected, compress(content, self._codec, level=self._level), compression=self._codec)
         if len(converted) > self.message_bytes_max:
             raise MessageTooLarge(
                 f"the record batch takes {len(converted)} bytes as {self._codec.name.lower()}: more than max.message.bytes {self.message_bytes_max}"
@@ -105,7 +114,7 @@ class Intake:
         return converted
 
     def _check_records(self, records: Sequence[RecordSummary], now_ms: int) -> None:
-        oldest_ms, newest_ms = now_ms - self._before_ms_max, now_ms + self._after_ms_max
+        oldest_ms, newest_ms = now_ms - self._before_ms_max, min(now_ms + self._after_ms_max, INT64_MAX)
         if self._is_compacted:
             keyless = without_key(records)
             if keyless:

@@ -22,6 +22,7 @@ from raftlog.errors import ErrorCode, StorageError
 from raftlog.network.connection import ServerConnection
 from raftlog.network.latencies import Latencies
 from raftlog.protocol.apis import ApiKey
+from raftlog.protocol.batches import HEADER_BYTES, Compression, build_batch, iterate_headers, parse_header
 from raftlog.protocol.messages import decode_response, encode_request
 from raftlog.server.authorization.access import Access
 from raftlog.storage.files import OsFile
@@ -128,6 +129,22 @@ def counted_writes(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[int]]:
 
 def of(producer_id: int, sequence: int, *values: str, **fields: Any) -> bytes:
     return batch(*(values or (f"{producer_id}:{sequence}",)), producer_id=producer_id, producer_epoch=0, base_sequence=sequence, **fields)
+
+
+def test_a_missing_largest_timestamp_is_corrected(tmp_path: pathlib.Path) -> None:
+    right = batch("a", "b")
+    header = parse_header(right)
+    sent = build_batch(header._replace(max_timestamp_ms=-1), right[HEADER_BYTES:], compression=Compression.NONE)
+
+    async def main() -> None:
+        async with one(tmp_path) as (_, broker):
+            wire = Wire(broker)
+            wire.send(*(wire.produce({0: sent}) for _ in range(4)))
+            await until(lambda: len(wire.answers()) == 4)
+            stored = broker.log().read(0, size_bytes_max=1 << 20, end_offset=8)
+            assert [each.max_timestamp_ms for _, each in iterate_headers(stored)] == [header.max_timestamp_ms] * 4
+
+    asyncio.run(main())
 
 
 def test_one_write_for_all_requests_of_a_turn_and_one_send_per_connection(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> None:

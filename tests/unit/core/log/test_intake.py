@@ -273,3 +273,32 @@ def test_a_compacted_topic_needs_keys() -> None:
 
 def test_the_libraries_to_compare_with_have_all_codecs() -> None:
     assert all(getattr(aiokafka.codec, f"has_{name}")() for name in ("gzip", "snappy", "lz4", "zstd"))
+
+
+def with_claimed_time(batch: bytes, claimed_ms: int) -> bytes:
+    header = parse_header(batch)._replace(max_timestamp_ms=claimed_ms)
+    return build_batch(header, batch[HEADER_BYTES:], compression=Compression(header.compression))
+
+
+@pytest.mark.parametrize("claimed_ms", [-1, T0 - 1])
+@pytest.mark.parametrize("compression", [Compression.NONE, Compression.ZSTD])
+@pytest.mark.parametrize("topic_compression", ["producer", "gzip"])
+def test_a_largest_timestamp_before_the_first_record_is_corrected(claimed_ms: int, compression: Compression, topic_compression: str) -> None:
+    records = [Record(0, time_ms, None, b"v") for time_ms in (T0, T0 + 7, T0 - 1)]
+    right = encode_batch(records, compression=compression, producer_id=5, producer_epoch=1, base_sequence=3)
+    rules = intake_of(compression_type=topic_compression)
+    assert rules.admit(with_claimed_time(right, claimed_ms), T0) == rules.admit(right, T0)
+
+
+def test_a_missing_largest_timestamp_does_not_hide_one_that_is_out_of_bounds() -> None:
+    batch = with_claimed_time(encode_batch([Record(0, T0 + 2000, None, b"v")]), -1)
+    with pytest.raises(InvalidTimestamp):
+        intake_of(message_timestamp_after_max_ms=1000).admit(batch, T0)
+
+
+def test_a_timestamp_beyond_64_bits_is_refused() -> None:
+    batch = encode_batch([Record(0, 0, None, b"a"), Record(0, 2**62, None, b"b")])
+    header = parse_header(batch)._replace(base_timestamp_ms=2**62, max_timestamp_ms=-1)
+    batch = build_batch(header, batch[HEADER_BYTES:], compression=Compression.NONE)
+    with pytest.raises(InvalidTimestamp):
+        intake_of(message_timestamp_after_max_ms=2**63 - 1).admit(batch, T0)
