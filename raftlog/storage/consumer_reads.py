@@ -4,6 +4,8 @@ A compacted log has batches without records, and batches whose last records are 
 of a batch. Others need a record: kafkajs stays at its offset, with fetch after fetch, and librdkafka takes the response for a
 batch that was cut off, and doubles its fetch size up to an error. All of them also move on by control records and by records of
 aborted transactions. Followers need the batches without records as well and read the log itself.
+
+kafka-go panics at two batches without records in a row, so those between records are left out, too.
 """
 
 from __future__ import annotations
@@ -11,12 +13,13 @@ from __future__ import annotations
 import asyncio
 import itertools
 import struct
+from collections.abc import Generator
 from typing import Final
 
 from raftlog.environment import Buffer
 from raftlog.errors import CorruptMessage, MessageTooLarge
 from raftlog.ids import Offset
-from raftlog.protocol.batches import READING_HEADER, BatchHeader, iterate_headers
+from raftlog.protocol.batches import BATCH_BYTES_MIN, HEADER_BYTES, PREFIX_BYTES, READING_HEADER, BatchHeader, iterate_headers
 from raftlog.protocol.control_records import encode_skip
 from raftlog.protocol.partial_batches import place_records
 from raftlog.storage.log import Log
@@ -24,6 +27,7 @@ from raftlog.storage.unpacking import unpack
 
 HEADERS_SEEN_MAX: Final = 32  # By `has_record`.
 SKIPPED_BYTES: Final = 64 * 1024  # In one turn of the event loop: 1000 batches without records, or 1 ms.
+BATCHES_PER_SLICE: Final = 1000
 
 _unpack_header: Final = READING_HEADER.unpack_from
 
@@ -38,6 +42,25 @@ def has_record(batches: Buffer, offset: Offset) -> bool:
         return True
     headers = itertools.islice(iterate_headers(batches), 1, HEADERS_SEEN_MAX)
     return any(header.record_count for _, header in headers)  # All of them begin after `offset`.
+
+
+def without_empty_batches(batches: Buffer) -> Generator[None, None, Buffer]:
+    """Return `batches` without those that have no records. Damaged ones stay, for the consumer to find. Works in slices."""
+    view = memoryview(batches)
+    kept: list[memoryview] = []
+    kept_end = position = count = 0
+    while position + HEADER_BYTES <= len(view):
+        _, length, _, _, record_count = _unpack_header(view, position)
+        if length < BATCH_BYTES_MIN:
+            break
+        if length == BATCH_BYTES_MIN and not record_count:
+            kept.append(view[kept_end:position])
+            kept_end = position + HEADER_BYTES
+        position += PREFIX_BYTES + length
+        count += 1
+        if count % BATCHES_PER_SLICE == 0:
+            yield
+    return b"".join([*kept, view[kept_end:]]) if kept else batches
 
 
 async def read_records(log: Log, offset: Offset, *, size_bytes_max: int, end_offset: Offset, minimum_one_batch: bool) -> Buffer:
@@ -62,7 +85,8 @@ async def _skip(log: Log, offset: Offset, end_offset: Offset) -> tuple[Offset, b
         if not len(batches):  # The next batch reaches beyond `end_offset`.
             break
         for position, header in iterate_headers(batches):
-            if header.record_count and (header.base_offset >= offset or await reaches(log, offset, header, memoryview(batches)[position:])):
+            has_content = header.length > BATCH_BYTES_MIN  # A damaged count of 0 must not hide the batch.
+            if has_content and (header.base_offset >= offset or await reaches(log, offset, header, memoryview(batches)[position:])):
                 return max(header.base_offset, offset), True
             next_offset = header.end_offset
         await asyncio.sleep(0)

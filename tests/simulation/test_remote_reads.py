@@ -19,8 +19,9 @@ from raftlog.broker.tiering.remote_logs import ArchivedLogs
 from raftlog.core.replication.fetch_sessions import FINAL_EPOCH, INITIAL_EPOCH
 from raftlog.errors import ErrorCode
 from raftlog.ids import TopicPartition
-from raftlog.protocol.batches import HEADER_BYTES, Compression, Record, build_batch, encode_batch, parse_header
+from raftlog.protocol.batches import HEADER_BYTES, Compression, Record, build_batch, encode_batch, iterate_headers, parse_header
 from raftlog.protocol.messages import ApiKey
+from raftlog.protocol.partial_batches import without_records
 from raftlog.testing.simulation.memory_store import StoreFault
 from tests.simulation.cluster.tiering.scenes import BATCH_BYTES, BROKER_CONFIGS, T0, TOPIC, Scene, on_stage
 
@@ -372,6 +373,18 @@ async def test_records_are_found_by_time_although_their_header_understates_it(sc
         scene.cluster.nodes[1].broker.replicas.append(TopicPartition(TOPIC, 0), batch, acks=1, timeout_ms=1000)
     await scene.until_remote()
     assert [await scene.offset(time_ms) for time_ms in (T0, T0 + 2, T0 + 50, T0 + 51, -3)] == [0, 1, 1, -1, 1]
+
+
+@on_stage()
+async def test_empty_batches_between_records_are_left_out(scene: Scene) -> None:
+    await scene.create()
+    for offset in range(4):
+        batch = encode_batch([Record(0, T0, None, b"v")], base_offset=offset, leader_epoch=0)
+        scene.log().append_as_follower(without_records(parse_header(batch)) if offset in (1, 2) else batch)
+    await scene.write(1)
+    await scene.until_remote()
+    (fetched,) = await fetch(scene, {0: 0})
+    assert [header.base_offset for _, header in iterate_headers(fetched.records)][:2] == [0, 3]
 
 
 @pytest.mark.parametrize("timestamp", [T0, -3])

@@ -40,9 +40,10 @@ from raftlog.errors import (
     TopicAuthorizationFailed,
     UnsupportedCompressionType,
 )
-from raftlog.ids import NO_LEADER_EPOCH, NO_NODE, NodeId, TopicId, TopicName
+from raftlog.ids import NO_LEADER_EPOCH, NO_NODE, NodeId, Offset, TopicId, TopicName
+from raftlog.slices import at_once, in_slices
 from raftlog.storage import lending
-from raftlog.storage.consumer_reads import has_record, read_records
+from raftlog.storage.consumer_reads import has_record, read_records, without_empty_batches
 from raftlog.storage.log import Log
 
 OK: Final = ErrorCode.none
@@ -53,6 +54,7 @@ _NOT_READ: Final = Fetched(OK)
 # A thread reads this much for a fetch of cold data, shared by its partitions. Near the end of what is cached, Linux reads ahead at
 # the cost of the thread that asks. If that happened in every fetch, the event loop would need twice the time for a MiB.
 READ_AHEAD_BYTES: Final = 8 * 1024 * 1024
+FILTERED_AT_ONCE_BYTES_MAX: Final = 16 * 1024  # Empty batches are removed from larger reads in slices.
 
 
 class Fetch(Waiter):
@@ -274,8 +276,15 @@ class FetchService:
             size_bytes_max=size_bytes_max,
             minimum_one_batch=size_bytes == 0,  # Otherwise a batch that is larger than the limits could never be read (KIP-74).
         )
-        if records is None or (limits.replica_id < 0 and len(records) and not has_record(records, target.fetch_offset)):
+        if records is None:
             return None
+        if limits.replica_id < 0 and len(records):
+            if not has_record(records, target.fetch_offset):
+                return None
+            if _may_have_empty_batches(partition, target.fetch_offset):
+                if len(records) > FILTERED_AT_ONCE_BYTES_MAX:
+                    return None
+                return self._fetched(partition, limits, records)._replace(records=at_once(without_empty_batches(records)))
         return self._fetched(partition, limits, records)
 
     async def _read_cold(self, fetch: Fetch, cold: Sequence[int]) -> None:
@@ -342,9 +351,12 @@ class FetchService:
         end_offset = partition.readable_end(limits)
         read = log.read_cold if limits.is_follower else partial(read_records, log)
         records = await read(target.fetch_offset, size_bytes_max=size_bytes_max, end_offset=end_offset, minimum_one_batch=is_first)
+        sent = records
+        if not limits.is_follower and _may_have_empty_batches(partition, target.fetch_offset):
+            sent = await in_slices(without_empty_batches(records))
         if self._require(partition, limits, target) is not leading or (not limits.is_follower and end_offset > partition.high_watermark):
             raise NotLeaderOrFollower(f"{partition.name} changed while it was read")  # What was read may have been truncated.
-        return self._fetched(partition, limits, records)
+        return self._fetched(partition, limits, records)._replace(records=sent)  # Aborted transactions are found by the size in the log.
 
     def _gone(self, partition: Partition, log: Log, target: FetchTarget) -> ApiError | None:
         """Return an error if the files of a log were deleted during a read. Then the disk has not failed."""
@@ -459,10 +471,20 @@ class FetchService:
 def _lend(partition: Partition, limits: FetchLimits, target: FetchTarget, size_bytes_max: int) -> Records | None:
     """Return the records as a range of their file. Return nothing if they must be copied, and None if they are cold."""
     offset, end_offset = target.fetch_offset, partition.readable_end(limits)
+    if limits.replica_id < 0 and _may_have_empty_batches(partition, offset):
+        return b""
     lent = lending.lend(partition.log, offset, size_bytes_max=size_bytes_max, end_offset=end_offset, high_watermark=partition.high_watermark)
     if lent and limits.replica_id < 0 and not has_record(head_of(lent), offset):
         return b""
     return lent
+
+
+def _may_have_empty_batches(partition: Partition, offset: Offset) -> bool:
+    """True if compaction, on this replica or on an earlier leader, may have left empty batches from `offset` on."""
+    log, leading = partition.log, partition.leading
+    if "compact" not in log.config.cleanup_policy:
+        return False
+    return leading is None or offset < max(leading.epoch_start_offset, log.segments.active.base_offset)
 
 
 def _moved(partition: Partition) -> Fetched:

@@ -23,7 +23,7 @@ from raftlog.protocol.batches import HEADER_BYTES, BatchHeader, iterate_batches,
 from raftlog.protocol.control_records import encode_skip
 from raftlog.slices import in_slices
 from raftlog.storage import timestamps
-from raftlog.storage.consumer_reads import reaches
+from raftlog.storage.consumer_reads import reaches, without_empty_batches
 from raftlog.storage.timestamps import TimestampOffset
 
 SEARCH_BYTES: Final = 64 * 1024
@@ -47,6 +47,7 @@ class _Batches(NamedTuple):
     size_bytes: int
     end_offset: Offset
     has_transactions: bool
+    has_empty_batches: bool
 
 
 class ArchivedLogs:
@@ -145,7 +146,10 @@ class ArchivedLogs:
         position += found.size_bytes
         self._move_on(partition, source, offset, found.end_offset, position)
         is_next_cached = position < source.segment.size_bytes and max(size_bytes_max, found.size_bytes) < -position % BLOCK_BYTES
-        return RemoteRecords(memoryview(content)[: found.size_bytes], aborted, is_next_cached=is_next_cached)
+        batches: Buffer = memoryview(content)[: found.size_bytes]
+        if found.has_empty_batches:
+            batches = await in_slices(without_empty_batches(batches))
+        return RemoteRecords(batches, aborted, is_next_cached=is_next_cached)
 
     async def _first_with_record(self, partition: Partition, source: Source, offset: Offset) -> int:
         """Return the position of the first batch that has a record at or after `offset`, or the size of the segment."""
@@ -350,6 +354,7 @@ class ArchivedLogs:
 def _whole_batches(content: Buffer, *, end_offset: Offset, segment_end: Offset, is_checked: bool) -> Generator[None, None, _Batches]:
     """Return how much of `content` is whole batches below `end_offset`. Unless it `is_checked`, check their CRCs. Works in slices."""
     position, next_offset, has_transactions, count = 0, -1, False, 0
+    has_empty_batches = False
     while position + HEADER_BYTES <= len(content) and position + size_at(content, position) <= len(content):
         header = parse_header(content, position) if is_checked else verify(content, position)
         if header.base_offset < next_offset or header.end_offset > segment_end:
@@ -358,6 +363,7 @@ def _whole_batches(content: Buffer, *, end_offset: Offset, segment_end: Offset, 
             break
         position, next_offset, count = position + header.size_bytes, header.end_offset, count + 1
         has_transactions = has_transactions or header.is_transactional
+        has_empty_batches = has_empty_batches or not header.record_count
         if count % BATCHES_PER_SLICE == 0:
             yield
-    return _Batches(position, next_offset, has_transactions)
+    return _Batches(position, next_offset, has_transactions, has_empty_batches)

@@ -61,6 +61,7 @@ def consumers_get_no_records() -> Any:
     stack = contextlib.ExitStack()
     for module in (fetch_service, consumer_reads):
         stack.enter_context(mock.patch.object(module, "has_record", lambda batches, offset: True))
+    stack.enter_context(mock.patch.object(fetch_service, "_may_have_empty_batches", lambda partition, offset: False))
     return stack
 
 

@@ -11,8 +11,9 @@ from storage_helpers import T0, batch, new_log, read_all, run
 from raftlog.protocol.batches import Record, decode_batch, decode_records, encode_batch, iterate_batches, iterate_headers, parse_header
 from raftlog.protocol.compression import Compression
 from raftlog.protocol.partial_batches import content_of, place_records, with_records, without_records
+from raftlog.slices import at_once
 from raftlog.storage import consumer_reads
-from raftlog.storage.consumer_reads import has_record, read_records
+from raftlog.storage.consumer_reads import has_record, read_records, without_empty_batches
 from raftlog.storage.log import Log
 from raftlog.testing.simulation.memory_files import MemoryFiles
 from tests.seeds import seeds
@@ -92,3 +93,11 @@ def test_other_tasks_run_while_many_batches_are_skipped(monkeypatch: pytest.Monk
         return turns
 
     assert run(main()) >= 100
+
+
+def test_a_damaged_batch_is_not_taken_for_an_empty_one() -> None:
+    whole = batch(b"a")
+    empty = without_records(parse_header(whole))
+    without_count = whole[:57] + bytes(4) + whole[61:]
+    rest = without_count + bytes(100)
+    assert at_once(without_empty_batches(whole + empty + empty + rest)) == whole + rest
