@@ -52,7 +52,9 @@ def console(
         from raftlog.console.server import make_app
         from raftlog.console.serving import serve
     from raftlog.console.accounts import needs_key
+    from raftlog.text.log_lines import escape_default_output
 
+    escape_default_output()
     if registry is not None:
         require("--registry", extra="registry")
     session = replace(session, shows_waiting=False)

@@ -39,7 +39,9 @@ def registry(
     import asyncio
 
     from raftlog.system.loops import new_loop, on_stop_signals
+    from raftlog.text.log_lines import escape_default_output
 
+    escape_default_output()
     require("raftlog registry", extra="registry")
     with needed_for("raftlog registry", extra="registry"):
         from raftlog.registry.logins import needs_login

@@ -27,6 +27,7 @@ from raftlog.server.service.managed import ManagedNode, ServiceOptions
 from raftlog.system import descriptors
 from raftlog.system.loops import new_fast_loop, on_stop_signals
 from raftlog.system.signals import HAS_CPU_TIMER
+from raftlog.text.log_lines import EscapingFormatter, one_line
 from raftlog.text.properties import read_text
 
 if TYPE_CHECKING:
@@ -279,7 +280,7 @@ class JsonLines(logging.Formatter):
         event = {"time": time, "level": record.levelname, "node": self._node_id, "logger": record.name, "message": record.getMessage()}
         if record.exc_info:
             event["traceback"] = self.formatException(record.exc_info)
-        return json.dumps(event, ensure_ascii=False)
+        return one_line(json.dumps(event, ensure_ascii=False))
 
 
 class _Output(logging.StreamHandler):  # type: ignore[type-arg]
@@ -300,7 +301,7 @@ def set_up_logging(node_id: int, log_file: LogFile | None = None) -> None:
     handler = _Output(log_file)
     pattern = f"%(asctime)s.%(msecs)03d %(levelname)-7s [{node_id}] %(name)s: %(message)s"
     is_json = os.environ.get("LOG_FORMAT", "").lower() == "json"
-    handler.setFormatter(JsonLines(node_id) if is_json else logging.Formatter(pattern, "%Y-%m-%d %H:%M:%S"))
+    handler.setFormatter(JsonLines(node_id) if is_json else EscapingFormatter(pattern, "%Y-%m-%d %H:%M:%S"))
     name = os.environ.get("LOG_LEVEL", "").strip().upper() or "INFO"
     level = logging.getLevelNamesMapping().get(name)
     logging.basicConfig(level=logging.INFO if level is None else level, handlers=[handler])
@@ -313,7 +314,7 @@ def log_denials(path: Path) -> None:
     from logging.handlers import RotatingFileHandler
 
     handler = RotatingFileHandler(path, maxBytes=DENIALS_BYTES_MAX, backupCount=1, encoding="utf-8", delay=True)
-    handler.setFormatter(logging.Formatter("%(asctime)s %(message)s"))
+    handler.setFormatter(EscapingFormatter("%(asctime)s %(message)s"))
     handler.handleError = lambda record: None  # type: ignore[method-assign]  # On a full disk, clients must not fill stderr instead.
     denials = logging.getLogger("raftlog.authorizer")
     denials.addHandler(handler)
