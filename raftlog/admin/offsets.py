@@ -11,10 +11,11 @@ from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.client.progress import OnProgress, Progress
 from raftlog.ids import TopicPartition
+from raftlog.text.display import counted
 
 from .arguments import OnError, Partitions, choose, partition_of, past_timestamp, successes, timestamp_of
 from .connected import Connected
-from .queries.offsets import EARLIEST, LATEST, SPECIAL_TIMES, OffsetAt, delete_records, list_offsets, offsets_at
+from .queries.offsets import EARLIEST, LATEST, SPECIAL_TIMES, OffsetAt, delete_records, known_offsets, list_offsets, offsets_at
 
 PARTITIONS_PER_REQUEST_MAX: Final = 100  # With small requests, progress is steady and one slow replica delays few partitions.
 
@@ -38,6 +39,25 @@ class FoundOffset:
 
     offset: int | None
     timestamp_ms: int | None
+
+
+@dataclass(frozen=True)
+class Deletion:
+    """What would be deleted. `limits` has the offset before which to delete in each partition.
+
+    `record_count` is an upper limit, see `OffsetRange`. It lacks `uncounted` partitions, whose leaders did not answer.
+    """
+
+    limits: Mapping[TopicPartition, int]
+    record_count: int
+    uncounted: int
+
+    def __str__(self) -> str:
+        records = f"up to {counted(self.record_count, 'record')}" if self.record_count else "0 records"
+        text = f"{records} of {counted(len(self.limits) - self.uncounted, 'partition')}"
+        if self.uncounted:
+            text += f", and an unknown number of {counted(self.uncounted, 'partition')} whose leader does not answer"
+        return text
 
 
 class OffsetAdmin(Connected):
@@ -125,6 +145,15 @@ def _offset_of(limit: object) -> int:
     if isinstance(limit, bool) or not isinstance(limit, int) or limit == LATEST:
         raise InvalidArgument(f'{limit!r} is neither an offset nor "latest"')
     return limit
+
+
+def count_deletion(brokers: Brokers, limits: Mapping[TopicPartition, int]) -> Deletion:
+    """Count the records before these offsets. LATEST becomes the present end, so that no more are deleted than were counted."""
+    starts = known_offsets(brokers, list(limits), EARLIEST)
+    ends = known_offsets(brokers, list(starts), LATEST)
+    fixed = {key: ends.get(key, LATEST) if limit == LATEST else limit for key, limit in limits.items()}
+    record_count = sum(max(0, min(fixed[key], end) - starts[key]) for key, end in ends.items())
+    return Deletion(fixed, record_count, uncounted=len(limits) - len(ends))
 
 
 def offsets_before(brokers: Brokers, partitions: Sequence[TopicPartition], time_ms: int) -> dict[TopicPartition, int | ClientError]:

@@ -13,13 +13,12 @@ import typer
 from raftlog.admin.arguments import past_timestamp, successes
 from raftlog.admin.connected import connect
 from raftlog.admin.moves.plan_files import read_plan
-from raftlog.admin.offsets import Limit, OffsetAdmin, offsets_before
+from raftlog.admin.offsets import Limit, OffsetAdmin, count_deletion, offsets_before
 from raftlog.admin.queries.configs import TOPIC, Resource, parse_changes
 from raftlog.admin.topics import TopicAdmin
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.ids import TopicPartition
-from raftlog.text.display import counted
 
 from ...command import CommandSession, command
 from ...config_changes import change
@@ -93,7 +92,7 @@ def delete_records(
 ) -> int:
     """Delete the oldest records of partitions, up to an offset or a time.
 
-    Prints the new start of each partition, its low watermark.
+    Says how many records it would delete, and asks. Prints the new start of each partition, its low watermark.
     """
     if sum((bool(offsets), before is not None, everything, file is not None)) != 1:
         raise InvalidArgument("give exactly one of --offset, --before, --all and --file")
@@ -107,7 +106,10 @@ def delete_records(
         plan = plan_of_json(file) if file is not None else plan_of_options(admin.list_partitions(chosen), fixed, anywhere)
         if time_ms is not None:  # Before the question, so that records which arrive while it is open are kept.
             plan = successes(offsets_before(brokers, list(plan), time_ms), failed.__setitem__)
-        confirm(f"Delete records of {counted(len(plan), 'partition')}?", yes=yes)
+        if not yes:
+            deletion = count_deletion(brokers, plan)
+            confirm(f"Delete {deletion}?", yes=False)
+            plan = dict(deletion.limits)
         limits: dict[TopicPartition, Limit] = {key: "latest" if offset == HIGH_WATERMARK else offset for key, offset in plan.items()}
         with progress_bar(total=len(plan)) as move:
             starts = admin.delete_records(

@@ -10,7 +10,10 @@ from starlette.routing import Route
 
 from raftlog.admin.configs import Config, ConfigAdmin, plain_documentation
 from raftlog.admin.connected import connect
+from raftlog.admin.offsets import Deletion, count_deletion
 from raftlog.admin.queries.configs import TOPIC, value_of
+from raftlog.admin.queries.offsets import LATEST
+from raftlog.admin.queries.partitions import Choice, find_partitions
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
 from raftlog.text.display import duration_text, size_text
@@ -27,7 +30,8 @@ async def settings(request: Request) -> Response:
     shown = [row for row in rows if search in row["name"] or search in row["documentation"].lower()]
     chosen = [row for row in shown if row["source"] == TOPIC]
     others = [row for row in shown if row["source"] != TOPIC]
-    return render(request, "pages/topic_settings.html", topic={"topic": name}, chosen=chosen, others=others, search=search)
+    deletion = await cluster_of(request).ask(deletion_of, name)
+    return render(request, "pages/topic_settings.html", topic={"topic": name}, chosen=chosen, others=others, search=search, deletion=deletion)
 
 
 async def change(request: Request) -> Response:
@@ -50,6 +54,14 @@ def configs_of(brokers: Brokers, name: str) -> list[dict[str, Any]]:
     """Return the rows of the page. Raises ClientError."""
     found = connect(ConfigAdmin, brokers).describe_configs(TOPIC, name, with_documentation=True).values()
     return [vars(config) | {"documentation": plain_documentation(config.documentation or ""), "meaning": meaning(config)} for config in found]
+
+
+def deletion_of(brokers: Brokers, name: str) -> Deletion | None:
+    """Return what "Delete all records" would delete, or None if the cluster does not tell."""
+    try:
+        return count_deletion(brokers, dict.fromkeys(find_partitions(brokers, [Choice(name)]), LATEST))
+    except ClientError:
+        return None
 
 
 def meaning(config: Config) -> str:

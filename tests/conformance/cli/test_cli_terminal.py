@@ -12,6 +12,8 @@ from pathlib import Path
 import pytest
 from command_line import TIMEOUT_S, Served, command_for, from_json, output, unique
 
+from raftlog import Admin
+
 
 class Terminal:
     """Runs commands in a pseudo-terminal."""
@@ -57,6 +59,20 @@ def test_destructive_commands_ask_for_confirmation(terminal: Terminal, admin_clu
     assert topic not in output(admin_cluster, "topics", "list")
     status, shown = terminal.run("topics", "delete", topic)
     assert status == 1 and "[y/N]" not in shown, "there is nothing to delete"
+
+
+def test_deleting_records_says_how_many(terminal: Terminal, admin_cluster: Served) -> None:
+    topic = unique("counted")
+    with Admin(admin_cluster.bootstrap_servers) as admin:
+        admin.create_topic(topic, partitions=1)
+        admin.produce(topic, ["x"] * 10)
+    for choice, typed, question in (
+        (("--before", "-1d"), "n\n", "Delete 0 records of 1 partition?"),
+        (("--offset", "3"), "y\n", "Delete up to 3 records of 1 partition?"),
+        (("--all",), "n\n", "Delete up to 7 records of 1 partition?"),
+    ):
+        _, shown = terminal.run("topics", "delete-records", topic, *choice, typed=typed)
+        assert question in shown
 
 
 def test_a_refused_record_is_shown_before_the_next_one_is_typed(terminal: Terminal, admin_cluster: Served) -> None:

@@ -72,6 +72,7 @@ def test_a_topic_from_its_creation_to_its_end(browser: TestClient, topic: str) -
     assert "has its default again" in browser.post(f"/topics/{topic}/settings", data={"name": "retention.ms", "action": "reset"}).text
     assert "has 3 partitions now" in browser.post(f"/topics/{topic}/partitions", data={"count": "3"}).text
     send(browser, topic, value="x")
+    assert "deletes up to 1 record of 3 partitions" in browser.get(f"/topics/{topic}/settings").text
     assert "type" in browser.post(f"/topics/{topic}/delete", data={"what": "records", "name": "other"}).text
     assert "all records" in browser.post(f"/topics/{topic}/delete", data={"what": "records", "name": topic}).text
     assert not offsets_in(browser.get(f"/topics/{topic}").text)
