@@ -109,7 +109,9 @@ class ApiKey(enum.IntEnum):
 class Code(enum.IntEnum):
     """The error codes that the tools react to. Nodes use `raftlog.errors.ErrorCode`, which has all."""
 
+    UNKNOWN_SERVER_ERROR = -1
     OFFSET_OUT_OF_RANGE = 1
+    CORRUPT_MESSAGE = 2
     UNKNOWN_TOPIC_OR_PARTITION = 3
     LEADER_NOT_AVAILABLE = 5
     NOT_LEADER_OR_FOLLOWER = 6

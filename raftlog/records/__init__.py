@@ -15,6 +15,7 @@ fetcher.py      fetches from the leaders, in a fetch_session.py          share_f
 membership.py   joins a group and commits, with librdkafka               share_membership.py    joins a share group
 leaders.py      knows the leaders                                        acquired.py     what to acknowledge
 unpacking.py    turns one batch at a time into records                   old_formats.py  messages from before Kafka 0.11
+batch_order.py  finds damaged offsets and lengths in headers             stalls.py       finds partitions that get no records
 links.py        a connection and a thread for each broker                filters.py      selects records
 fetching.py     reads a few records for the console                      open_readers.py closes iterators at the exit
 

@@ -7,7 +7,9 @@ from itertools import groupby
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from raftlog.ids import NO_LEADER_EPOCH, NO_UUID, TopicId, TopicPartition
+from raftlog.protocol.batches import BatchHeader
 
+from .batch_order import offset_to_confirm
 from .fetching import PARTITION_BYTES_MAX
 from .leaders import Leader
 
@@ -25,6 +27,13 @@ class Position(NamedTuple):
     is_committed: bool = False  # True if the epoch is from a group's commit. Some clients commit wrong ones.
     is_listed: bool = False  # True if the epoch is from ListOffsets. It may have no records.
     cut_offset: int | None = None  # Where the log may have been cut off, until that is reported. EARLIEST if the place is unknown.
+    is_batch_end: bool = False  # True if a batch that was fetched ends at the offset.
+    unconfirmed: BatchHeader | None = None  # The next batch, after a gap. It is fetched again, see batch_order.py.
+    refuted: BatchHeader | None = None  # A batch that the leader did not confirm. Compaction may have changed it meanwhile.
+
+    @property
+    def fetch_offset(self) -> int:
+        return self.offset if self.unconfirmed is None else offset_to_confirm(self.unconfirmed)
 
 
 Wanted: TypeAlias = Mapping[TopicPartition, tuple[Leader, Position]]
@@ -73,7 +82,7 @@ def _partition(key: TopicPartition, leader: Leader, position: Position) -> dict[
     return {
         "partition": key.partition,
         "current_leader_epoch": leader.epoch,
-        "fetch_offset": position.offset,
-        "last_fetched_epoch": position.epoch,
+        "fetch_offset": position.fetch_offset,
+        "last_fetched_epoch": position.epoch if position.unconfirmed is None else NO_LEADER_EPOCH,  # It may end in the gap.
         "partition_max_bytes": PARTITION_BYTES_MAX,
     }

@@ -16,17 +16,19 @@ from raftlog.client.lookups import BY_NAME_VERSION_MAX, EARLIEST, FETCH_WAIT_MS
 from raftlog.client.session import RETRY_PAUSE_S, Session
 from raftlog.client.wire import error_of
 from raftlog.codes import ApiKey, Code
-from raftlog.errors import RaftlogError
 from raftlog.ids import NO_LEADER_EPOCH, NO_NODE, NO_UUID, TopicId, TopicPartition
 
+from .batch_order import Order, begins_with, check_order
 from .fetch_session import FetchSession, Position, Wanted
 from .fetching import ANSWER_BYTES_MAX
 from .leaders import DOUBT_S, PASSING_CODES, SLOW_S, Leader, Leaders
 from .links import Address, Links, Request
-from .unpacking import Batches, complete_batches, unreadable
+from .stalls import Stalls
+from .unpacking import Batches, unreadable
 
 ANSWERS_BYTES_MAX: Final = 64 * 1024 * 1024  # The limit for the responses of all brokers together.
 UNREADABLE_S: Final = 3.0  # After a failed disk, another broker takes over within this time.
+DAMAGE_CODES: Final = frozenset({Code.CORRUPT_MESSAGE, Code.UNKNOWN_SERVER_ERROR})  # Kafka answers with either.
 SESSION_CODES: Final = frozenset({Code.FETCH_SESSION_ID_NOT_FOUND, Code.INVALID_FETCH_SESSION_EPOCH, Code.FETCH_SESSION_TOPIC_ID_ERROR})
 
 
@@ -67,10 +69,11 @@ class Doubted(NamedTuple):
 
 
 class Unreadable(NamedTuple):
-    """The leader has not been able to read the records at this offset for a while. They are still fetched."""
+    """The leader has not sent the next records for `duration_s`. They are still fetched. `problem` names the offset and the broker."""
 
     key: TopicPartition
-    offset: int
+    problem: str
+    duration_s: float
 
 
 Fetched: TypeAlias = Batches | Doubted | End | Lost | Recreated | Unreadable
@@ -93,7 +96,8 @@ class Fetcher:
         self._sessions: dict[Address, FetchSession] = defaultdict(FetchSession)
         self._fetching: dict[Address, float] = {}  # When each open Fetch or ListOffsets was sent.
         self._ready: deque[Fetched] = deque()
-        self._failing_s: dict[TopicPartition, float] = {}  # Since when each position has had storage errors.
+        self._failing_s: dict[TopicPartition, float] = {}  # Since when each position has had storage errors, or is stalled.
+        self._stalls = Stalls()
 
     def close(self) -> None:
         self._links.close()
@@ -108,6 +112,7 @@ class Fetcher:
         self._ends, self._assigned_s, self._plan = ends, time.monotonic(), None
         self._ready.clear()
         self._failing_s.clear()
+        self._stalls = Stalls()
         for session in self._sessions.values():
             session.restart()
 
@@ -137,6 +142,7 @@ class Fetcher:
     def _move(self, key: TopicPartition, position: Position | None) -> None:
         self._positions.pop(key, None)
         self._failing_s.pop(key, None)
+        self._stalls.end(key)
         if position is not None:
             self._positions[key] = position
         self._plan = None
@@ -163,7 +169,9 @@ class Fetcher:
         for address, wanted in self._plan.items():
             if address not in self._fetching:
                 self._fetching[address] = now_s
-                self._links.send(self._request(address, wanted, ANSWERS_BYTES_MAX // len(self._plan)))
+                alone = self._stalls.to_fetch_alone(address, wanted, now_s)
+                chosen = wanted if alone is None else {alone: wanted[alone]}
+                self._links.send(self._request(address, chosen, ANSWERS_BYTES_MAX // len(self._plan)))
         if self._positions:
             is_slow = any(now_s - self._fetching[address] > SLOW_S for address in self._plan)
             self._leaders.refresh(is_searching=self._is_searching, is_slow=is_slow)
@@ -204,6 +212,23 @@ class Fetcher:
             session.answered(answer.session_id)
             for topic in answer.responses:
                 self._read(topic.topic or self._leaders.names.get(topic.topic_id, ""), topic.partitions, wanted, self._advance)
+            if len(wanted) == 1 and not answer.throttle_time:
+                self._check_stall(wanted, answer)
+
+    def _check_stall(self, wanted: Wanted, answer: Any) -> None:
+        """Look at the answer for a single partition. It must have a whole batch, if there is one (KIP-74). Raises ClientError."""
+        ((key, (leader, position)),) = wanted.items()
+        if not self._stalls.is_stalled(key, time.monotonic()) or self._leaders.current.get(key) != leader:
+            return
+        if any(item.records for topic in answer.responses for item in topic.partitions):
+            raise unreadable(key, position.offset, "its length is damaged, or it is cut off", str(leader))
+        self._note_failure(key, f"{key}: {leader} sends no records for offset {position.offset}, although the partition goes on")
+
+    def _note_failure(self, key: TopicPartition, problem: str) -> None:
+        now_s = time.monotonic()
+        duration_s = now_s - self._failing_s.setdefault(key, now_s)
+        if duration_s >= UNREADABLE_S:
+            self._ready.append(Unreadable(key, problem, duration_s))
 
     def _read(self, topic: str, items: Any, wanted: Wanted, take: Callable[[TopicPartition, Position, Any], None]) -> None:
         for item in items:
@@ -221,10 +246,15 @@ class Fetcher:
                 take(key, position, item)
 
     def _refused(self, key: TopicPartition, leader: Leader, position: Position, code: int) -> None:
+        if code == Code.OFFSET_OUT_OF_RANGE and position.unconfirmed is not None:
+            self._refute(key, leader, position)
+            return
+        if code in DAMAGE_CODES:
+            raise Refused(code, f"{key}: {leader} can't read offset {position.offset} (see `raftlog doctor`): {error_of(code)}")
         if code not in PASSING_CODES and code != Code.OFFSET_OUT_OF_RANGE:
             raise Refused(code, f"{key.topic}: {error_of(code)}")
-        if code == Code.KAFKA_STORAGE_ERROR and time.monotonic() - self._failing_s.setdefault(key, time.monotonic()) >= UNREADABLE_S:
-            self._ready.append(Unreadable(key, position.offset))
+        if code == Code.KAFKA_STORAGE_ERROR:
+            self._note_failure(key, f"{key}: {leader} can't read offset {position.offset} from its disk or the archive (see `raftlog doctor`)")
         # A group has read from a later leader than this one. If no broker knows a later one, its offsets are from another cluster.
         seems_deposed = NO_LEADER_EPOCH < leader.epoch < position.epoch and time.monotonic() - self._assigned_s < DOUBT_S
         if code in PASSING_CODES or seems_deposed:
@@ -254,18 +284,50 @@ class Fetcher:
         if position.cut_offset is not None:  # This waits for an answer without error, because an offset that is out of range is Lost instead.
             self._ready.append(Doubted(key, position.offset, position.cut_offset))
             self._move(key, position := position._replace(cut_offset=None))
+        self._take_batches(key, position, item)
+
+    def _take_batches(self, key: TopicPartition, position: Position, item: Any) -> None:
+        leader = self._leaders.current[key]
         data = bytes(item.records or b"")
-        try:
-            size_bytes, end_offset, epoch = complete_batches(data)
-        except RaftlogError as error:
-            raise unreadable(key, position.offset, error) from None
-        if size_bytes:
+        end_offset = item.last_stable_offset if self._is_committed else item.high_watermark
+        checked = check_order(data, position.offset, epoch_before=position.epoch if position.is_batch_end else None)
+        order, after_gap = checked.trusted, checked.after_gap
+        has_batch = checked.complete.size_bytes > 0 or order.problem is not None
+        if position.unconfirmed is not None and (has_batch or position.fetch_offset >= end_offset):
+            if not begins_with(data, position.unconfirmed):
+                self._refute(key, leader, position)
+                return
+            if after_gap == position.unconfirmed:
+                order, after_gap = checked.complete, None
+        if order.size_bytes or order.problem is not None:
             aborted = [(each.first_offset, each.producer_id) for each in item.aborted_transactions or ()] if self._is_committed else []
-            self._ready.append(Batches(key, data[:size_bytes], position.offset, aborted=aborted))
-            position = Position(max(position.offset, end_offset), epoch, position.topic_id, is_new=False)
-            self._move(key, None if key in self._ends and position.offset >= self._ends[key] else position)
+            self._ready.append(Batches(key, data, position.offset, aborted=aborted, broker=str(leader), order=order))
+            position = _after(position, order)
+        if after_gap is not None:
+            # As a new position it gets an answer at once, also if the partition has no such offset.
+            position = position._replace(unconfirmed=after_gap, is_new=True)
+        if has_batch:
+            is_done = key in self._ends and position.offset >= self._ends[key]
+            self._move(key, None if is_done else position)
         elif position.is_new:
             self._move(key, position._replace(is_new=False))
-        if position.offset >= (item.last_stable_offset if self._is_committed else item.high_watermark):
+        if position.offset >= end_offset:
             self._failing_s.pop(key, None)
+            self._stalls.end(key)
             self._ready.append(End(key, position.offset))
+        elif not has_batch:
+            self._stalls.begin(key, time.monotonic())
+
+    def _refute(self, key: TopicPartition, leader: Leader, position: Position) -> None:
+        """The leader does not have the batch after a gap at the offset that it claims. Try once more, then raise ClientError."""
+        assert position.unconfirmed is not None
+        if position.unconfirmed == position.refuted:
+            reason = f"its header is damaged: it claims offset {position.unconfirmed.base_offset}, but is not there"
+            raise unreadable(key, position.offset, reason, str(leader))
+        self._move(key, position._replace(unconfirmed=None, refuted=position.unconfirmed, is_new=True))
+
+
+def _after(position: Position, order: Order) -> Position:
+    """Return the position after these batches."""
+    offset = max(position.offset, order.end_offset)
+    return Position(offset, order.epoch, position.topic_id, is_new=False, is_batch_end=offset == order.end_offset)

@@ -59,7 +59,7 @@ def fetch(
                 end = item.last_stable_offset if is_committed else item.high_watermark
                 is_at_end = not item.error_code and not item.records and offsets[key] >= end
                 aborted = [(each.first_offset, each.producer_id) for each in item.aborted_transactions or ()] if is_committed else []
-                batches = Batches(key, bytes(item.records or b""), offsets[key], aborted=aborted)
+                batches = Batches(key, bytes(item.records or b""), offsets[key], aborted=aborted, broker=f"broker {node_id}")
                 found[key] = error_of(Code.OFFSET_OUT_OF_RANGE if is_at_end else item.error_code) or batches
         return found
 
@@ -115,5 +115,5 @@ def _records_in(batches: Batches, end: int) -> Generator[Consumed, None, int]:
         reason = f"the batch at offset {start} has more than {UNPACKED_BYTES_MAX >> 20} MiB when it is unpacked, which is too much for the console"
         raise ClientError(f"{key}: {reason}; read it with: {command}") from None
     except RaftlogError as error:
-        raise unreadable(key, batches.offset, error) from None
+        raise unreadable(key, batches.offset, error, batches.broker) from None
     return batches.offset

@@ -34,6 +34,11 @@ class Leader(NamedTuple):
     address: Address
     epoch: int
     topic_id: TopicId
+    node_id: int
+
+    def __str__(self) -> str:
+        host, port = self.address
+        return f"broker {self.node_id} ({host}:{port})"
 
 
 class Leaders:
@@ -138,6 +143,6 @@ class Leaders:
             if epoch == NO_LEADER_EPOCH or epoch >= epochs.get(key.partition, epoch):
                 epochs[key.partition] = max(epoch, epochs.get(key.partition, epoch))
                 if partition.leader_id in addresses:
-                    self.current[key] = Leader(addresses[partition.leader_id], epoch, topic_id)
+                    self.current[key] = Leader(addresses[partition.leader_id], epoch, topic_id, partition.leader_id)
                 else:
                     self.forget(key)

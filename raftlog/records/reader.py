@@ -259,8 +259,10 @@ class Reader:
         key = fetched.key
         if isinstance(fetched, Unreadable):
             if key not in self._unreadable:
-                self._unreadable[key] = f"{key}: the leader can't read offset {fetched.offset} from its disk or the archive (see `raftlog doctor`)"
-                self._events.warn(f"{self._unreadable[key]}; still trying")
+                self._events.warn(f"{fetched.problem}; still trying")
+            self._unreadable[key] = fetched.problem
+            if fetched.duration_s > SILENCE_S_MAX:  # Also if the reader follows, or gets records of other partitions.
+                raise Unreachable(f"{fetched.problem}; no record arrived for {SILENCE_S_MAX:.0f} s")
             return False
         self._unreadable.pop(key, None)
         if isinstance(fetched, End):

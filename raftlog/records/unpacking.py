@@ -18,13 +18,12 @@ from raftlog.protocol.batches import (
     MAGIC_POSITION,
     TRANSACTIONAL,
     BatchHeader,
-    parse_header,
     read_varint,
-    size_at,
     verify,
 )
 from raftlog.protocol.compression import decompress_bounded
 
+from .batch_order import Order, check_order
 from .old_formats import message_size_at, old_records
 from .text import Consumed, Headers
 
@@ -33,30 +32,10 @@ HEADERS_MAX: Final = 100_000  # The limit for one record, as in librdkafka. An e
 SMALL: Final = tuple((byte >> 1) ^ -(byte & 1) for byte in range(0x80))  # The values of the varints of one byte.
 
 
-def complete_batches(data: bytes) -> tuple[int, int, int]:
-    """Return the size of all complete batches, the offset after them, and the last leader epoch. Raises RaftlogError if the first is not valid."""
-    position, last, end = 0, None, len(data)
-    try:
-        while end - position > MAGIC_POSITION:
-            if (magic := data[position + MAGIC_POSITION]) > MAGIC:
-                raise CorruptMessage(f"unknown message format v{magic}")
-            size_bytes = size_at(data, position) if magic == MAGIC else message_size_at(data, position)
-            if position + size_bytes > end:
-                break
-            last, position = position, position + size_bytes
-    except RaftlogError:
-        if last is None:
-            raise
-    if last is None:
-        return 0, 0, NO_LEADER_EPOCH
-    if data[last + MAGIC_POSITION] < MAGIC:
-        return position, int.from_bytes(data[last : last + 8]) + 1, NO_LEADER_EPOCH
-    header = parse_header(data, last)
-    return position, header.end_offset, header.leader_epoch
-
-
-def unreadable(key: TopicPartition, offset: int, error: RaftlogError) -> ClientError:
-    return ClientError(f"{key}: the batch at offset {offset} can't be read: {error}")
+def unreadable(key: TopicPartition, offset: int, reason: object, broker: str) -> ClientError:
+    """`broker` names the broker that has sent the batch, or is empty."""
+    source = f"; it came from {broker}" if broker else ""
+    return ClientError(f"{key}: the batch at offset {offset} can't be read: {reason}{source}")
 
 
 class Packed(NamedTuple):
@@ -67,23 +46,29 @@ class Packed(NamedTuple):
     key: TopicPartition
     start: int
     end: int
+    broker: str = ""
 
     def records(self) -> list[Consumed]:
         """Raises ClientError."""
         try:
-            return list(_records(*self))
+            return list(_records(self))
         except RaftlogError as error:
-            raise unreadable(self.key, self.start, error) from None
+            raise unreadable(self.key, self.start, error, self.broker) from None
 
 
 class Batches:
     """The records in some batches of a partition, from an offset on.
 
-    `aborted` has the first offset and the producer id of each transaction to leave out.
+    `aborted` has the first offset and the producer id of each transaction to leave out. `broker` is for errors.
+    `order` limits what is read of `data`, by default to the complete batches before any damaged header.
     """
 
-    def __init__(self, key: TopicPartition, data: bytes, start: int, *, aborted: Sequence[tuple[int, int]] = ()) -> None:
+    def __init__(
+        self, key: TopicPartition, data: bytes, start: int, *, aborted: Sequence[tuple[int, int]] = (), broker: str = "", order: Order | None = None
+    ) -> None:
         self.key = key
+        self.broker = broker
+        self._order = order or check_order(data, start).complete
         self.offset = start  # Where the current batch begins, or `start` if that is later.
         self.end_offset = start  # Where it ends.
         self.leader_epoch = -1  # The leader epoch of the current batch.
@@ -107,7 +92,7 @@ class Batches:
             reason = f"the batch at offset {self.offset} has more than {BATCH_BYTES_MAX // 10**6} MB when it is unpacked"
             raise ClientError(f"{self.key}: {reason}; the records after it begin at offset {self.end_offset}") from None
         except RaftlogError as error:
-            raise unreadable(self.key, self.offset, error) from None
+            raise unreadable(self.key, self.offset, error, self.broker) from None
 
     def until(self, end: int | None = None, *, size_bytes_max: int) -> Iterator[Consumed]:
         """Yield the records before `end`. Later batches are not unpacked. Afterwards, `offset` says where to continue.
@@ -115,10 +100,10 @@ class Batches:
         Raises RaftlogError, and MessageTooLarge if a compressed batch has more than `size_bytes_max` when it is unpacked.
         """
         for each in self._opened(end, size_bytes_max):
-            yield from _records(*each) if isinstance(each, Packed) else (each,)
+            yield from _records(each) if isinstance(each, Packed) else (each,)
 
     def _opened(self, end: int | None, size_bytes_max: int) -> Iterator[Packed | Consumed]:
-        data, position, size_bytes = self._data, 0, complete_batches(self._data)[0]
+        data, position, size_bytes = self._data, 0, self._order.size_bytes
         waiting, aborting = sorted(self._aborted, reverse=True), set()
         while position < size_bytes:
             if data[position + MAGIC_POSITION] < MAGIC:
@@ -144,13 +129,15 @@ class Batches:
                 content = data[first:position]
                 if attributes & COMPRESSION_MASK:
                     content = bytes(decompress_bounded(content, attributes & COMPRESSION_MASK, size_bytes_max=size_bytes_max))
-                yield Packed(content, header, self.key, self.offset, self.end_offset if end is None else min(end, self.end_offset))
+                yield Packed(content, header, self.key, self.offset, self.end_offset if end is None else min(end, self.end_offset), self.broker)
             self.offset = max(self.offset, self.end_offset)
+        if self._order.problem is not None and (end is None or self.offset < end):
+            raise CorruptMessage(self._order.problem)
 
 
-def _records(content: bytes, header: BatchHeader, partition: TopicPartition, start: int, end: int) -> Iterator[Consumed]:
+def _records(packed: Packed) -> Iterator[Consumed]:
     """Yield the records between two offsets. Short varints are read in place: `iterate_records` takes twice as long."""
-    topic, number = partition
+    content, header, (topic, number), start, end, _ = packed
     base_offset, base_ms = header.base_offset, header.base_timestamp_ms
     fixed_ms = header.max_timestamp_ms if header.attributes & LOG_APPEND_TIME else None
     new, small, at = tuple.__new__, SMALL, 0

@@ -58,7 +58,7 @@ def _all_at_once(batches: Sequence[Packed]) -> pa.RecordBatch | None:
     cursor = Cursor(np.frombuffer(content, np.uint8), bounds[:-1], bounds[1:])
     facts = [
         (key.partition, start, end, header.base_offset, header.end_offset, header.base_timestamp_ms, header.max_timestamp_ms, header.attributes)
-        for _, header, key, start, end in batches
+        for _, header, key, start, end, _ in batches
     ]
     counts = [batch.header.record_count for batch in batches]
     partitions, starts, ends, base_offsets, end_offsets, base_ms, max_ms, attributes = np.repeat(np.array(facts, np.int64).T, counts, axis=1)

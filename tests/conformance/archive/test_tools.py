@@ -186,5 +186,5 @@ def test_consume_names_the_records_that_the_archive_has_lost(cluster: Cluster, t
     check = Reader._check_silence
     monkeypatch.setattr(Reader, "_check_silence", lambda self, time_s, time_s_max: check(self, time_s, 0 if self._unreadable else time_s_max))
     warning, error = run_here("consume", "orders", "-b", cluster.bootstrap_servers, "--timeout", "60", status=3)[1].splitlines()
-    problem = "orders-0: the leader can't read offset 0 from its disk or the archive (see `raftlog doctor`)"
+    problem = f"orders-0: broker 1 ({cluster.bootstrap_servers}) can't read offset 0 from its disk or the archive (see `raftlog doctor`)"
     assert warning.endswith(f"{problem}; still trying") and f"{problem}; no record arrived" in error

@@ -12,6 +12,7 @@ from raftlog.client.errors import ClientError, Refused
 from raftlog.client.lookups import EARLIEST, LATEST
 from raftlog.codes import ApiKey, Code
 from raftlog.ids import NO_UUID, TopicPartition
+from raftlog.protocol.batches import Record, encode_batch
 from raftlog.records import fetcher, leaders
 from raftlog.records.fetcher import Doubted, Fetcher, Lost, Recreated
 from raftlog.records.links import Request
@@ -48,7 +49,9 @@ class Script:
 
     def fetched(self, code: int = 0, *, top_code: int = 0, diverging: Fields | None = None, end: int = 11, records: bytes = b"") -> object:
         item = Fields(partition_index=0, error_code=code, diverging_epoch=diverging, records=records, aborted_transactions=None, high_watermark=end)
-        return self._answer(ApiKey.FETCH, Fields(error_code=top_code, session_id=0, responses=[Fields(topic="t", partitions=[item])]))
+        return self._answer(
+            ApiKey.FETCH, Fields(error_code=top_code, session_id=0, throttle_time=0, responses=[Fields(topic="t", partitions=[item])])
+        )
 
     def listed(self, *, offset: int, epoch: int) -> object:
         item = Fields(partition_index=0, error_code=0, offset=offset, leader_epoch=epoch)
@@ -159,10 +162,9 @@ def test_a_leader_that_lacks_the_committed_epoch_is_reported_without_a_place(mon
 
 @pytest.mark.parametrize("end_offset", [7, 15])
 def test_a_leader_that_lacks_the_epoch_of_the_last_batch_is_reported(monkeypatch: pytest.MonkeyPatch, end_offset: int) -> None:
-    monkeypatch.setattr(fetcher, "complete_batches", lambda data: (len(data), 11, 1))
     script = Script(monkeypatch)
     script.metadata(leader=1, epoch=1)
-    script.fetched(records=b"a batch of epoch 1", end=12)
+    script.fetched(records=encode_batch([Record(0, 0, None, b"v")], base_offset=10, leader_epoch=1), end=12)
     found = script.fetched(diverging=Fields(epoch=0, end_offset=end_offset)) or script.fetched(end=15)
     assert found == (Lost(KEY, 7, EARLIEST) if end_offset == 7 else Doubted(KEY, 11, EARLIEST))
 

@@ -13,7 +13,8 @@ from raftlog.ids import TopicPartition
 from raftlog.protocol.batches import LOG_APPEND_TIME, Compression, Record, encode_batch
 from raftlog.protocol.compression import compress
 from raftlog.records import unpacking
-from raftlog.records.unpacking import Batches, complete_batches
+from raftlog.records.batch_order import Order, check_order
+from raftlog.records.unpacking import Batches
 
 PARTITION = TopicPartition("t", 0)
 CONTENTS = {10: (b"k", b"v"), 11: (None, bytes(2000)), 14: (b"", None)}  # Compacted.
@@ -41,7 +42,7 @@ def stored(magic: int, compression: Compression, attributes: int = 0) -> bytes:
 @pytest.mark.parametrize("compression", [Compression.NONE, Compression.GZIP, Compression.SNAPPY, Compression.LZ4])
 def test_old_messages_are_read_between_any_offsets(magic: int, compression: Compression) -> None:
     old = stored(magic, compression)
-    assert complete_batches(old + old[:20]) == (len(old), 15, -1)
+    assert check_order(old + old[:20], 0).trusted == Order(len(old), 15, -1)
     data = old + encode_batch([Record(0, 5, None, b"new")], base_offset=15)
     expected = [(offset, 1000 + offset if magic else None, *content) for offset, content in CONTENTS.items()] + [(15, 5, None, b"new")]
     for start, end in ((0, None), (11, None), (10, 12), (12, 15), (15, 16)):
