@@ -11,6 +11,8 @@ import subprocess
 import sys
 import tarfile
 import time
+import urllib.error
+import urllib.request
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Self
@@ -33,6 +35,29 @@ def unpack(archive: Path, place: Path) -> Path:
         packed.extractall(place, filter="data")
     (directory,) = place.iterdir()
     return directory
+
+
+def reduced(found: Any, expected: Any) -> Any:
+    """Return a document without the fields that later releases have added."""
+    if isinstance(found, dict) and isinstance(expected, dict):
+        return {name: reduced(value, expected[name]) for name, value in found.items() if name in expected}
+    if isinstance(found, list) and isinstance(expected, list) and len(found) == len(expected):
+        return list(map(reduced, found, expected))
+    return found
+
+
+def ask_registry(url: str, body: object = None) -> list[Any]:
+    """Return the status and the answer of the registry, or its error code."""
+    request = urllib.request.Request(url, None if body is None else json.dumps(body).encode())
+    request.add_header("Content-Type", "application/json")
+    try:
+        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=TIMEOUT_S) as answer:
+            return [answer.status, json.load(answer)]
+    except urllib.error.HTTPError as error:
+        with error:
+            return [error.code, json.load(error).get("error_code")]
+    except OSError:
+        return [0, None]
 
 
 class StoredCluster:

@@ -10,8 +10,6 @@ import hashlib
 import json
 import re
 import subprocess
-import urllib.error
-import urllib.request
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -19,7 +17,7 @@ from unittest import mock
 
 import pytest
 from confluent_kafka import AcknowledgeType, Consumer, ShareConsumer, TopicPartition
-from stored_cluster import COMMAND, ENVIRONMENT, TIMEOUT_S, ends_of, read, unpack
+from stored_cluster import COMMAND, ENVIRONMENT, TIMEOUT_S, ask_registry, ends_of, read, reduced, unpack
 
 from raftlog.local.ports import free_ports
 from tests.in_process import run_here
@@ -71,17 +69,7 @@ class TwoNodes:
         return json.loads(self.run("--json", "--timeout", "60", *arguments))
 
     def http(self, path: str, body: object = None) -> list[Any]:
-        """Return the status and the answer of the registry, or its error code."""
-        request = urllib.request.Request(self.registry + path, None if body is None else json.dumps(body).encode())
-        request.add_header("Content-Type", "application/json")
-        try:
-            with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=TIMEOUT_S) as answer:
-                return [answer.status, json.load(answer)]
-        except urllib.error.HTTPError as error:
-            with error:
-                return [error.code, json.load(error).get("error_code")]
-        except OSError:
-            return [0, None]
+        return ask_registry(self.registry + path, body)
 
     def records(self) -> dict[str, Any]:
         consumer = Consumer(
@@ -107,15 +95,6 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TwoNodes]:
         for process in nodes.processes:
             process.kill()
             process.wait()
-
-
-def reduced(found: Any, expected: Any) -> Any:
-    """Return a document without the fields that later releases have added."""
-    if isinstance(found, dict) and isinstance(expected, dict):
-        return {name: reduced(value, expected[name]) for name, value in found.items() if name in expected}
-    if isinstance(found, list) and isinstance(expected, list) and len(found) == len(expected):
-        return list(map(reduced, found, expected))
-    return found
 
 
 def test_everything_is_as_it_was(cluster: TwoNodes) -> None:

@@ -17,7 +17,7 @@ import pytest
 
 from raftlog.testing import histories
 
-RELEASES = ("c3a7cdd", "e174a637")
+RELEASES = ("c3a7cdd", "e174a637", "1d87fa5f")
 REPOSITORY = Path(__file__).parents[2]
 RUN_TIMEOUT_S = 600.0  # A run takes about a minute, and its own waits end earlier with a better message.
 SCENARIO = """
