@@ -34,11 +34,15 @@ class Order(NamedTuple):
 
 
 class Checked(NamedTuple):
-    """If the last batch follows a gap, it is `after_gap`, and `trusted` ends before it. Otherwise `trusted` is `complete`."""
+    """If the last batch follows a gap, it is `after_gap`, and `trusted` ends before it. Otherwise `trusted` is `complete`.
+
+    `first_gap` has the first offsets that no complete batch covers.
+    """
 
     complete: Order
     trusted: Order
     after_gap: BatchHeader | None = None
+    first_gap: range | None = None
 
 
 def check_order(data: bytes, offset: int, *, epoch_before: int | None = None) -> Checked:
@@ -49,6 +53,7 @@ def check_order(data: bytes, offset: int, *, epoch_before: int | None = None) ->
     position, next_offset = 0, offset
     epoch = last_epoch = NO_LEADER_EPOCH if epoch_before is None else epoch_before
     before_gap: Order | None = None  # Set while the last batch follows a gap.
+    first_gap: range | None = None
     try:
         while size_bytes := _complete_size(data, position):
             if data[position + MAGIC_POSITION] < MAGIC:
@@ -64,6 +69,8 @@ def check_order(data: bytes, offset: int, *, epoch_before: int | None = None) ->
                 raise CorruptMessage(f"a damaged header makes offset {base_offset} follow offset {next_offset - 1}")
             is_after_gap = base_offset > next_offset and base_offset > offset
             before_gap = Order(position, next_offset, epoch) if is_after_gap else None
+            if is_after_gap and first_gap is None:
+                first_gap = range(max(next_offset, offset), base_offset)
             position += size_bytes
             next_offset = base_offset + last_delta + 1
             epoch = batch_epoch if batch_epoch >= last_epoch else NO_LEADER_EPOCH
@@ -74,8 +81,8 @@ def check_order(data: bytes, offset: int, *, epoch_before: int | None = None) ->
         return Checked(damaged, damaged)
     complete = Order(position, next_offset, epoch)
     if before_gap is None:
-        return Checked(complete, complete)
-    return Checked(complete, before_gap, parse_header(data, before_gap.size_bytes))
+        return Checked(complete, complete, None, first_gap)
+    return Checked(complete, before_gap, parse_header(data, before_gap.size_bytes), first_gap)
 
 
 def _complete_size(data: bytes, position: int) -> int:

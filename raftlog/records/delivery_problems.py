@@ -48,6 +48,13 @@ def why_key_needed(session: Session, topic: str) -> str | None:
     return None
 
 
+def may_be_compacted(session: Session, topic: str) -> bool:
+    """Return False only if the cluster says that the topic is not compacted. The user may lack the right to ask."""
+    with contextlib.suppress(ClientError), Brokers(session) as brokers:
+        return _config(brokers, topic, COMPACTED) != "delete"
+    return True
+
+
 def error_of_kind(error: KafkaError, text: str) -> ClientError:
     """Return the error of this library for one of librdkafka, with another text. librdkafka's own codes are negative."""
     from confluent_kafka import KafkaError

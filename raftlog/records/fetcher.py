@@ -76,7 +76,15 @@ class Unreadable(NamedTuple):
     duration_s: float
 
 
-Fetched: TypeAlias = Batches | Doubted | End | Lost | Recreated | Unreadable
+class Gap(NamedTuple):
+    """The next batches of a partition leave out these offsets. Compaction has removed them, or the broker has lost them."""
+
+    key: TopicPartition
+    offsets: range
+    broker: str
+
+
+Fetched: TypeAlias = Batches | Doubted | End | Gap | Lost | Recreated | Unreadable
 
 
 class Fetcher:
@@ -299,6 +307,8 @@ class Fetcher:
                 return
             if after_gap == position.unconfirmed:
                 order, after_gap = checked.complete, None
+        if checked.first_gap is not None and checked.first_gap.stop < order.end_offset:
+            self._ready.append(Gap(key, checked.first_gap, str(leader)))
         if order.size_bytes or order.problem is not None:
             aborted = [(each.first_offset, each.producer_id) for each in item.aborted_transactions or ()] if self._is_committed else []
             self._ready.append(Batches(key, data, position.offset, aborted=aborted, broker=str(leader), order=order))

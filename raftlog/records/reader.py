@@ -18,14 +18,14 @@ from raftlog.client.session import Session
 from raftlog.codes import Code
 from raftlog.ids import NO_LEADER_EPOCH, NO_UUID, TopicId, TopicPartition
 
-from .delivery_problems import why_silent, why_unread
+from .delivery_problems import may_be_compacted, why_silent, why_unread
 from .membership import Membership
 from .ranges import Bounds, Range
 from .text import Consumed
 from .windows import STEP_GROWTH, Unread
 
 if TYPE_CHECKING:
-    from .fetcher import Fetched
+    from .fetcher import Fetched, Gap
     from .unpacking import Batches
 
 Place: TypeAlias = tuple[str, int]  # Equal to a TopicPartition, and faster to create for each record.
@@ -79,7 +79,7 @@ class Events:
         raise ClientError(problem)
 
     def warn(self, problem: str) -> None:
-        """A group's offset is moved, records may have been replaced or can't be read yet, or a share group may repeat some. The reader continues."""
+        """A group's offset is moved, records may be lost or replaced or can't be read yet, or a share group may repeat some. The reader continues."""
         warnings.warn(problem, RuntimeWarning, stacklevel=2)
 
 
@@ -110,6 +110,8 @@ class Reader:
         self._assigned: set[Place] | None = None
         self._ended: set[Place] = set()  # Partitions that have been read to their end.
         self._unreadable: dict[Place, str] = {}  # The problem of each partition whose leader can't read the next records.
+        self._with_gaps: set[Place] = set()  # Partitions that lack offsets between their batches.
+        self._is_compacted: dict[str, bool] = {}  # For their topics.
         self._recreated: set[str] = set()  # Topics that were created again meanwhile. All their records are new.
         self._ends: Mapping[TopicPartition, int] = {}  # The offset at which to stop in each partition.
 
@@ -252,7 +254,7 @@ class Reader:
 
     def _note(self, fetched: Fetched | None) -> bool:
         """Return True if what was fetched has brought the reader forward."""
-        from .fetcher import Doubted, End, Lost, Recreated, Unreadable
+        from .fetcher import Doubted, End, Gap, Lost, Recreated, Unreadable
 
         if fetched is None:
             return False
@@ -269,6 +271,9 @@ class Reader:
             if key in self._ended or fetched.offset < self._ends.get(key, 0):  # A new leader may report an earlier end for a moment.
                 return False
             self._ended.add(key)
+            return True
+        if isinstance(fetched, Gap):
+            self._note_gap(fetched)
             return True
         if isinstance(fetched, Doubted):
             self._events.warn(_doubt(key, offset=fetched.offset, end=fetched.end))
@@ -295,6 +300,20 @@ class Reader:
             self._events.gap(f"{key}: the next record was deleted before it could be read")
             self._fetcher.seek(key, EARLIEST)
         return True
+
+    def _note_gap(self, gap: Gap) -> None:
+        """Warn once for each partition, unless compaction explains it. It is no error, because the topic may have been compacted earlier."""
+        key = gap.key
+        if key in self._with_gaps or (key in self._ends and gap.offsets.start >= self._ends[key]):
+            return
+        self._with_gaps.add(key)
+        if key.topic not in self._is_compacted:
+            self._is_compacted[key.topic] = may_be_compacted(self._session, key.topic)
+        if not self._is_compacted[key.topic]:
+            self._events.warn(
+                f"{key}: {gap.broker} has no records from offset {gap.offsets.start} to {gap.offsets[-1]}. The topic is not compacted. "
+                "Unless it was earlier, they are lost or damaged (see `raftlog doctor`)"
+            )
 
     def _records_in(self, batches: Batches) -> Iterator[Consumed]:
         yield from batches.checked(self._ends.get(batches.key))

@@ -5,9 +5,11 @@ from __future__ import annotations
 import subprocess
 import sys
 import tracemalloc
+import warnings
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from functools import partial
 from itertools import islice
 from typing import Any
 
@@ -19,6 +21,7 @@ from raftlog import Admin, ClientError, NotFound, Unreachable
 from raftlog.client.session import Session
 from raftlog.codes import ApiKey
 from raftlog.ids import TopicPartition
+from raftlog.protocol import batches
 from raftlog.records import fetcher, membership, reader, share_fetcher, share_reader, unpacking
 from raftlog.records.reader import Events, Reader, Selection
 from raftlog.records.record import Record
@@ -267,3 +270,22 @@ def test_a_group_does_not_keep_the_offset_of_a_deleted_topic(cluster: Cluster, a
         shared(cluster, admin, "stale")
         assert values(records, 1) == [b"a"]  # It is not handled, so nothing is stored for the new topic.
     assert len(values(admin.consume("stale", group="stale"))) == 5
+
+
+def test_a_gap_is_reported_only_in_a_topic_that_is_not_compacted(cluster: Cluster) -> None:
+    def append_behind_gap(topic: str) -> None:
+        for node in cluster.running_nodes:
+            log = node.logs.get(TopicPartition(topic, 0))
+            if log is not None:
+                log.append_as_follower(batches.encode_batch([batches.Record(0, 0, b"k", b"v")], base_offset=5, leader_epoch=0))
+
+    with Admin(cluster.bootstrap_servers, timeout_s=60) as admin:
+        for policy in ("delete", "compact"):
+            cluster.create_topic(f"gap-{policy}", replicas=1, config={"cleanup.policy": policy})
+            admin.produce(f"gap-{policy}", [Record("first", key="a")])
+            cluster.run(partial(append_behind_gap, f"gap-{policy}"))
+            admin.produce(f"gap-{policy}", [Record("last", key="z")])
+        with warnings.catch_warnings(action="error", category=RuntimeWarning):
+            assert [record.offset for record in admin.consume("gap-compact")] == [0, 5, 6]
+        with pytest.warns(RuntimeWarning, match="gap-delete-0: broker .* has no records from offset 1 to 4"):
+            assert [record.offset for record in admin.consume("gap-delete")] == [0, 5, 6]

@@ -39,6 +39,8 @@ class Broker:
         self.end_offset = parse_header(batches[-1]).end_offset
         self.error_codes: list[int] = []
         self.sends_nothing_at: int | None = None
+        self.is_compacted = False
+        monkeypatch.setattr(reader, "may_be_compacted", lambda _session, _topic: self.is_compacted)
         self.warnings: list[str] = []
         self._index = {parse_header(batches[number]).base_offset: number for number in range(0, len(batches), per_entry)}
         self._per_fetch = per_fetch
@@ -111,7 +113,12 @@ def test_a_flipped_base_offset_skips_nothing(monkeypatch: pytest.MonkeyPatch, re
             broker.flip(number, field_end=8, bit=bit)
             offset = number * record_count
             if number % per_fetch == 0 and parse_header(broker.batches[number]).last_offset < offset:
-                continue  # The broker's own search passes the batch. That looks like a gap of compaction.
+                # The broker's own search passes the batch, as in a gap of compaction.
+                if number < BATCH_COUNT - 1:
+                    assert len(list(broker.read())) == (BATCH_COUNT - 1) * record_count
+                    (warning,) = broker.warnings
+                    assert warning.startswith(f"t-0: broker 7 (host:9) has no records from offset {offset} to {offset + record_count - 1}.")
+                continue
             offsets = read_until_error(broker, f"t-0: the batch at offset {offset} can't be read: .*{BROKER}")
             assert offsets == list(range(offset))
 
@@ -138,6 +145,7 @@ def test_a_broker_that_sends_nothing_is_named(monkeypatch: pytest.MonkeyPatch, f
 def test_the_gaps_of_compaction_are_valid(monkeypatch: pytest.MonkeyPatch, per_fetch: int, per_entry: int) -> None:
     offsets = [2, 3, 10, 500, 501, 503, 900]
     broker = Broker(monkeypatch, [batch_at(offset) for offset in offsets], per_fetch=per_fetch, per_entry=per_entry)
+    broker.is_compacted = True
     assert list(broker.read()) == offsets and not broker.warnings
 
 
