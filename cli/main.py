@@ -62,7 +62,7 @@ TASKS: Final[Mapping[str, Mapping[str, str]]] = {
     },
     "The files of a node": {
         "log": "Print a node's files, and restore set-aside records.",
-        "disk": "Accept a new disk of a node.",
+        "disk": "Accept a new disk of a node, or free a full one.",
         "migrate": "Move data directories to or from Apache Kafka.",
     },
     "Other commands": {

@@ -182,6 +182,14 @@ class Space(NamedTuple):
     usable_bytes: int
 
 
+@dataclass(slots=True, eq=False)
+class DiskWait:
+    """An operation that waits for a disk off the event loop."""
+
+    path: str
+    has_synced: bool = False  # True once it has ended, if it has flushed something to the disk.
+
+
 class Files(Protocol):
     """The file system. Every failure is a StorageError that names the path.
 
@@ -242,6 +250,9 @@ class Files(Protocol):
 
     async def space_later(self, path: str) -> Space:
         """Return the space of the file system of a directory, off the event loop."""
+
+    def waits(self) -> Sequence[DiskWait]:
+        """Return the operations that are under way off the event loop, also those of open files."""
 
     def file_system(self, directory: str) -> FileSystem:
         """Return the file system of a directory. Open it before the first write."""
@@ -305,6 +316,21 @@ class ListeningSocket(Protocol):
     async def wait_closed(self) -> None: ...
 
 
+class ConnectionSlots(Protocol):
+    """Limits the connections to all listeners of a node together. Some slots are reserved for other nodes."""
+
+    refused_count: int
+
+    def take(self, connection: object, abort: Callable[[], None]) -> bool:
+        """Count a new connection. Return False if it is only a guest, which may be aborted at any time, also now."""
+
+    def settle(self, connection: object, *, is_node: bool) -> bool:
+        """Let a guest stay for good. Return False if there is no room for it."""
+
+    def release(self, connection: object) -> None:
+        """Forget a connection that is closed."""
+
+
 class SystemClock(Clock):
     """The machine's clocks."""
 
@@ -324,3 +350,4 @@ class Environment:
     files: Files
     network: Network
     store: Callable[[str], ObjectStore] | None = None  # Opens the archive with a URL. None: those of `storage/stores`.
+    connection_slots: ConnectionSlots | None = None  # None: no limit.

@@ -95,11 +95,11 @@ class Controller:
         """Take the heartbeat of a broker. `connection` is None if it comes from this process. Raises as `Decisions.submit`."""
         offset = self._registration_offsets.get(request.broker_id, request.broker_epoch)
         working = self._decisions.image
+        self._fencing.note_heartbeat(request.broker_id, request.broker_epoch)
         future = self._decisions.submit(
             lambda image: self._fencing.decide_heartbeat(image, request, registration_offset=offset),
             is_settled=working is not None and working.brokers.get(request.broker_id) == self.image.brokers.get(request.broker_id),
         )
-        self._fencing.note_heartbeat(request.broker_id, request.broker_epoch)
         if connection is not None:
             self._fencing.track(connection, request.broker_id, request.broker_epoch, future)
         broker = None if working is None else working.brokers.get(request.broker_id)

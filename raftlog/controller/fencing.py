@@ -2,6 +2,7 @@
 
 A broker is fenced if it is silent for too long (see core/controller/sessions.py), or earlier if the connection of its heartbeats closes and it
 does not reconnect within RECONNECT_GRACE_MS. The latter does not hold for a broker that has closed it because this controller did not answer.
+A machine whose brokers were late, but alive, gets more time for both (see core/controller/patience.py).
 
 The brokers on the machine of the last active controller had their connections to that one. If its process has died, the next controller
 waits for them only a little longer than the brokers of other machines have needed to find it.
@@ -18,6 +19,7 @@ from raftlog.config.node import Settings
 from raftlog.controller.decisions import Decisions
 from raftlog.controller.timers import Timers
 from raftlog.core.controller import brokers
+from raftlog.core.controller.patience import Patience
 from raftlog.core.controller.sessions import BrokerSession, BrokerSessions, timeout_ms_of
 from raftlog.core.decision import Deciding
 from raftlog.core.metadata import records as r
@@ -64,6 +66,8 @@ class Fencing:
         self._timers = timers
         self._voters: Voters | None = None
         self._sessions = BrokerSessions()
+        self._for_silence = Patience(limit_ms=settings.broker_session_timeout_ms)
+        self._for_reconnects = Patience(limit_ms=settings.broker_session_timeout_ms)
         self._checked_ms = 0
         self._was_late = False
         self._patient_until_ms = 0
@@ -103,10 +107,39 @@ class Fencing:
 
         The silence of a voter counts from its last Raft message: the last active controller may have vanished, and its broker with it.
         """
-        timeout_ms = timeout_ms_of(broker.features, self._settings)
+        timeout_ms = self._timeout_ms(broker)
         if broker.node_id in silent_ms:
             return BrokerSession(broker.epoch, now_ms - min(silent_ms[broker.node_id], max(timeout_ms - UNHEARD_GRACE_MS, 0)), timeout_ms)
         return BrokerSession(broker.epoch, now_ms, FIRST_SESSIONS * timeout_ms)
+
+    def _timeout_ms(self, broker: Broker) -> int:
+        """Return how long a broker may be silent."""
+        usual_ms = timeout_ms_of(broker.features, self._settings)
+        return self._for_silence.allowed_ms(broker.machine, usual_ms=usual_ms, now_ms=self._clock.monotonic_ms())
+
+    def _reconnect_ms(self, node_id: NodeId) -> int:
+        """Return how long a broker may take to reconnect."""
+        image = self._decisions.image
+        if image is None or node_id not in image.brokers:
+            return RECONNECT_GRACE_MS
+        machine = image.brokers[node_id].machine
+        return self._for_reconnects.allowed_ms(machine, usual_ms=RECONNECT_GRACE_MS, now_ms=self._clock.monotonic_ms())
+
+    def _learn(self, broker: Broker, session: BrokerSession, now_ms: int) -> None:
+        """Give a broker's machine more time if this heartbeat is late."""
+        silent_ms = now_ms - session.contact_ms
+        usual_ms = timeout_ms_of(broker.features, self._settings)
+        is_searching = not session.heard and silent_ms < session.timeout_ms  # It had to find this controller first.
+        if not is_searching and self._for_silence.learn(broker.machine, delay_ms=silent_ms, usual_ms=usual_ms, now_ms=now_ms):
+            line = "broker %d is alive after %d ms of silence: its machine may be overloaded, and may now be silent for %d ms"
+            logger.warning(line, broker.node_id, silent_ms, self._timeout_ms(broker))
+        if session.closed_ms is None:
+            return
+        away_ms = now_ms - session.closed_ms
+        session.closed_ms = None
+        if self._for_reconnects.learn(broker.machine, delay_ms=away_ms, usual_ms=RECONNECT_GRACE_MS, now_ms=now_ms):
+            line = "broker %d has reconnected after %d ms: its machine may be overloaded, and may now take %d ms for that"
+            logger.warning(line, broker.node_id, away_ms, self._reconnect_ms(broker.node_id))
 
     def _heard(self, node_id: NodeId, epoch: BrokerEpoch) -> None:
         if self._unheard.get(node_id) == epoch:
@@ -164,7 +197,7 @@ class Fencing:
         decision = yield from brokers.decide_heartbeat(image, request, settings=self._settings, registration_offset=registration_offset)
         self._heard(node_id, request.broker_epoch)
         broker = image.brokers[node_id]
-        timeout_ms = timeout_ms_of(broker.features, self._settings)
+        timeout_ms = self._timeout_ms(broker)
         self._sessions.touch(
             node_id, request.broker_epoch, now_ms=self._clock.monotonic_ms(), timeout_ms=timeout_ms, incarnation_id=broker.incarnation_id
         )
@@ -177,8 +210,15 @@ class Fencing:
     def note_heartbeat(self, node_id: NodeId, epoch: BrokerEpoch) -> None:
         """Renew a session when a heartbeat arrives. Its decision may have to wait for others, for longer than the session lasts."""
         session = self._sessions.get(node_id)
-        if session is not None and session.epoch == epoch:
-            session.contact_ms = session.request_ms = self._clock.monotonic_ms()
+        image = self._decisions.image
+        if image is None or session is None or session.epoch != epoch:
+            return
+        now_ms = self._clock.monotonic_ms()
+        broker = image.brokers.get(node_id)
+        # After a pause of this controller, all heartbeats look late.
+        if broker is not None and (broker.fenced or not self._stood_still_ms(now_ms)):
+            self._learn(broker, session, now_ms)
+        session.contact_ms = session.request_ms = now_ms
 
     def track(self, connection: Connection, node_id: NodeId, epoch: BrokerEpoch, answer: asyncio.Future[Any]) -> None:
         """Note that the heartbeats of this broker use this connection. `answer` is that to the latest."""
@@ -205,13 +245,15 @@ class Fencing:
             if session.connected == 0:
                 session.gone = True
                 if not is_late:  # Otherwise it would be fenced because this controller is slow, and that would cost even more work.
+                    session.closed_ms = self._clock.monotonic_ms()
                     self._fence_unless_reconnected(*tracked)
 
     def _fence_unless_reconnected(self, node_id: NodeId, epoch: BrokerEpoch) -> None:
-        """Fence a broker whose last heartbeat connection has closed, unless it reconnects within RECONNECT_GRACE_MS."""
+        """Fence a broker whose last heartbeat connection has closed, unless it reconnects in time."""
         if self._decisions.image is None:
             return
         closed_ms = self._clock.monotonic_ms()
+        grace_ms = self._reconnect_ms(node_id)
 
         def check() -> None:
             session = self._sessions.get(node_id)
@@ -221,10 +263,10 @@ class Fencing:
                 self._fence_unless_reconnected(node_id, epoch)
                 return
             session.lost = True
-            self._fence(node_id, f"its connection closed, and it did not reconnect within {RECONNECT_GRACE_MS} ms")
+            self._fence(node_id, f"its connection closed, and it did not reconnect within {grace_ms} ms")
 
         patient_until_ms = closed_ms + PATIENCE_MS if self._stood_still_ms(closed_ms) else self._patient_until_ms
-        self._timers.after(max(RECONNECT_GRACE_MS, patient_until_ms - closed_ms), check)
+        self._timers.after(max(grace_ms, patient_until_ms - closed_ms), check)
 
     def _fence(self, node_id: NodeId, reason: str) -> None:
         assert self._decisions.image is not None
@@ -270,6 +312,7 @@ class Fencing:
             return
         closed = self._peers_closed_ms.get(node_id)
         delay_ms = UNHEARD_GRACE_MS if closed is None else max(ACTIVATION_GRACE_MS, closed[0] + RECONNECT_GRACE_MS - since_ms)
+        delay_ms += self._reconnect_ms(node_id) - RECONNECT_GRACE_MS
         self._timers.after(delay_ms, lambda: self._fence_unless_heard(node_id, since_ms=since_ms))
 
     def _fence_unless_heard(self, node_id: NodeId, *, since_ms: int) -> None:
@@ -282,6 +325,7 @@ class Fencing:
         if heard_ms >= 0 and (closed is None or heard_ms > closed[1]):
             return
         session.lost = True
+        session.closed_ms = since_ms
         has_just_died = closed is not None and self._began_ms - JUST_DIED_MS <= closed[0] <= self._began_ms
         if has_just_died and self._found is not None and node_id in self._unheard:
             self._watch_machine(self._found, node_id)

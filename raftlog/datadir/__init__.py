@@ -4,6 +4,7 @@ dump.py        lists the entries of any file            stored.py      reads the
 aside.py       reads and discards set-aside records     restoring.py   writes them to a topic again
 disks.py       finds lost disks, and accepts new ones   recovery.py    recovers a lost metadata quorum
 migration.py   examines a node for the other system     unpacking.py   unpacks batches up to a limit
+full_disk.py         deletes the oldest segments of a stopped node
 plugin_settings.py   translates the settings of the archive for migration.py
 tiered_gaps.py       finds the records that Kafka would delete without uploading them, for migration.py
 

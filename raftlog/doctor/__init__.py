@@ -7,6 +7,7 @@ checks/            PURE: from facts to findings; its __init__.py has the table o
 gathering.py       asks a cluster for the facts; reading.py does so for groups, and growth.py for the growth of logs
 directory.py       reads the facts from the files of a node; stored_quorum.py checks those of controllers, and topic_ids.py each partition.metadata
 aside.py           finds records that brokers have set aside
+health.py          asks the brokers for hung disks, and for leaders that they can't reach
 archive.py         asks the brokers for the state of the archive, or checks what their files say about it
 certificates.py    checks the addresses and certificates of nodes
 group_progress.py  says why a group lags, from several samples; pace.py measures how fast it reads

@@ -13,6 +13,7 @@ from raftlog.admin.acls import Acl
 from raftlog.ids import TopicPartition
 from raftlog.protocol.archive_report import ArchiveReport
 from raftlog.protocol.aside_report import AsideReport
+from raftlog.protocol.health_report import HealthReport
 
 from .findings import Fix
 
@@ -164,6 +165,7 @@ class Facts:
     broker_settings: Mapping[int, Mapping[str, Setting]] | None = None
     topic_settings: Mapping[str, Mapping[str, Setting]] | None = None
     directories: Sequence[Directory] | None = None
+    health: Mapping[int, HealthReport] | None = None  # By the brokers that report it.
     readings: Sequence[Reading] | None = None
     rebalances: Mapping[str, Sequence[int]] | None = None  # When each group has rebalanced lately, oldest first.
     clocks: Sequence[Clock] | None = None

@@ -36,6 +36,7 @@ from .checks.schemas import has_protected_schemas
 from .checks.settings import SHARED_SETTINGS, TOPIC_SETTINGS
 from .facts import Broker, Clock, Directory, Facts, OpenTransaction, Partition, Quorum, Setting, Voter
 from .growth import growth_of_replicas, largest_topic
+from .health import health_reports
 from .reading import active_groups, readings_of, rebalances_of
 
 PROBE_SHARE: Final = 0.4  # The share of the time-out to wait for a broker that hangs. It is then left out, so that it costs this only once.
@@ -317,6 +318,7 @@ PARTS: Final[Mapping[str, Callable[[Look], Any]]] = {
     "topic_settings": topic_settings_of,
     "schema_acls": schema_acls_of,
     "archives": lambda look: archive_reports(look.brokers) if look.facts.is_raftlog else {},
+    "health": lambda look: health_reports(look.brokers) if look.facts.is_raftlog else {},
     "directories": log_directories_of,
     "set_aside": lambda look: set_aside_in_cluster(look.session, look.brokers, look.facts),
     "transactions": transactions_of,

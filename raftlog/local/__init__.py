@@ -18,6 +18,7 @@ One node:
   neighbours.py     finds nodes that have not started      certificates.py  issues its certificate again
   new_disk.py       accepts a new disk                     lost_quorum.py   recovers a lost quorum on it
   replacing.py      prepares it in place of a lost node    handover.py      writes its settings for Apache Kafka, or the reverse
+  full_disk.py      frees a full disk
   unit.py           its unit for systemd                   service_options.py  checks the options of `start` for services
 
 A machine with several brokers:

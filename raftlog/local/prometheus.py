@@ -48,6 +48,10 @@ groups:
         expr: sum(kafka_server_replica_manager_under_replicated_partitions) > 0
         for: 5m
         annotations: {summary: "{{ $value }} partitions have fewer in-sync replicas than they should."}
+      - alert: DiskHangs
+        expr: kafka_log_disk_hung > 0
+        for: 1m
+        annotations: {summary: "A disk of the node at {{ $labels.instance }} hangs. Run raftlog doctor."}
       - alert: RecordsSetAside
         expr: kafka_log_set_aside_bytes > 0 or kafka_log_set_aside_waiting_replicas > 0
         for: 1m

@@ -12,11 +12,12 @@ from typing import Final
 from raftlog.config.node import Settings
 from raftlog.config.security import SecurityProtocol
 from raftlog.core.metadata.image import MetadataImage
-from raftlog.environment import ListeningSocket, Network
+from raftlog.environment import ConnectionSlots, ListeningSocket, Network
 from raftlog.errors import ConfigError, RaftlogError
 from raftlog.network.address_limits import AddressLimits
 from raftlog.network.addresses import host_of, socket_problem
 from raftlog.network.connection import Dispatcher, Express, ServerConnection
+from raftlog.network.connection_budget import screen
 from raftlog.network.gate import Gate
 from raftlog.network.latencies import Latencies
 from raftlog.network.refusals import Refusals
@@ -46,6 +47,7 @@ class Listener:
         metadata: Metadata = MetadataImage,
         pause_ms_of: Callable[[str], int] = lambda host: 0,
         express: Express | None = None,
+        slots: ConnectionSlots | None = None,
     ) -> None:
         """`metadata` returns the newest image, which has the users.
 
@@ -60,6 +62,7 @@ class Listener:
         self._metadata = metadata
         self._pause_ms_of = pause_ms_of
         self._express = express
+        self._slots = slots
         self._gate: Gate | None = None  # None for PLAINTEXT.
         self._refusals = Refusals(listener_name)
         self._socket: ListeningSocket | None = None
@@ -148,6 +151,9 @@ class Listener:
         if self._all_closed is not None:  # It was accepted just before `close`.
             connection.close()
             return
+        is_guest = self._slots is not None and not self._slots.take(connection, connection.abort)
+        if is_guest and connection.is_closed:
+            return
         if len(self._connections) > self._settings.max_connections:
             self._refuse(connection, f"max.connections={self._settings.max_connections}")
             return
@@ -163,6 +169,8 @@ class Listener:
         connection.set_buffer_sizes(send_bytes=self._settings.socket_send_buffer_bytes, receive_bytes=self._settings.socket_receive_buffer_bytes)
         if self._gate is not None:
             self._gate.admit(connection)
+        if is_guest and self._slots is not None:
+            screen(connection, self._slots)
 
     def _refuse(self, connection: ServerConnection, limit: str) -> None:
         if not self._is_full:
@@ -171,6 +179,8 @@ class Listener:
         connection.close()
 
     def _lost(self, connection: ServerConnection) -> None:
+        if self._slots is not None:
+            self._slots.release(connection)
         if connection in self._connections:
             del self._connections[connection]
             address = connection.peer.rpartition(":")[0]

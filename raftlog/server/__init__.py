@@ -6,6 +6,7 @@ node.py, closing.py                    start and stop the roles of a node
 broker_role.py, controller_role.py     the parts of a broker and of a controller
 controller_registration.py, features.py    what a node tells the quorum about itself
 first_users.py, own_certificate.py     the users of a new cluster; whether a node's certificate fits its addresses
+open_files.py                          divides the limit of open files between files and connections
 log_file.py, log_levels.py             a node's rotated log, and its levels
 
 apis/            the declarations and handlers of all APIs, one family in each file

@@ -35,6 +35,7 @@ from raftlog.core.metadata.features import (
     CASELESS_FEATURE,
     LOG_REPORTS_FEATURE,
     MACHINE_FEATURE_PREFIX,
+    RESIGNS_FEATURE,
     TIERS_NEW_TOPICS_FEATURE,
     TRANSACTION_VERSION,
 )
@@ -237,7 +238,11 @@ class BrokerRole:
             AlterConfigHandlers(self._dynamic, forwarding=forwarding, metadata=metadata, access=access),
             ClientQuotaHandlers(metadata),
             ConfigHandlers(
-                self._dynamic, metadata=metadata, set_aside=self.replicas.aside.report, archive=self._archive_report if self.tiering else None
+                self._dynamic,
+                metadata=metadata,
+                set_aside=self.replicas.aside.report,
+                health=self.replicas.health,
+                archive=self._archive_report if self.tiering else None,
             ),
             ConsumerGroupHandlers(settings, coordinators=self.coordinators, metadata=metadata, access=access),
             FindCoordinatorHandler(self.coordinators, self.transactions.runtime, self.share_coordinators.runtime),
@@ -293,6 +298,7 @@ class BrokerRole:
             on_registered=self.replicas.registered,
             closed_in=self._logs.closed_in,
             on_predecessor=self.replicas.missing.note_predecessor,
+            wants_to_resign=self.replicas.resignation.is_wanted,
             on_fatal=self._must_stop,
         )
         self.replicas.missing.are_logs_compared = lambda: ApiKey.RAFTLOG_REPORT_LOG_ENDS in self._lifecycle_channel.versions
@@ -301,7 +307,7 @@ class BrokerRole:
         self._dynamic.subscribe(self.lifecycle.reconfigure)
 
     def _features(self) -> Mapping[str, tuple[int, int]]:
-        names = [LOG_REPORTS_FEATURE]
+        names = [LOG_REPORTS_FEATURE, RESIGNS_FEATURE]
         if any(directory.ignores_case for directory in self._logs.directories):
             names.append(CASELESS_FEATURE)
         if self.tiering is not None:

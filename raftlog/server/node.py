@@ -55,6 +55,7 @@ class Node:
         """`loop_watch` measures the event loop of this node, for the metrics."""
         self.settings = settings
         self.loop_watch = loop_watch
+        self.connection_slots = environment.connection_slots
         self._environment = environment
         self._wanted_cluster_id = cluster_id
         self.cluster_id = ""

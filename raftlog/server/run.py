@@ -185,9 +185,12 @@ async def _serve(settings: Settings, cluster_id: str | None, service: ServiceOpt
     from raftlog.environment import Environment, SystemClock
     from raftlog.network.listener import OsNetwork
     from raftlog.server.node import Node
+    from raftlog.server.open_files import reserve_descriptors
     from raftlog.storage.files import OsFiles
 
-    environment = Environment(clock=SystemClock(), random=random.Random(), files=OsFiles(), network=OsNetwork())
+    environment = Environment(
+        clock=SystemClock(), random=random.Random(), files=OsFiles(), network=OsNetwork(), connection_slots=reserve_descriptors()
+    )
     with LoopWatch(asyncio.get_running_loop()) as loop_watch:
         node = Node(settings, environment, cluster_id=cluster_id, loop_watch=loop_watch if HAS_CPU_TIMER else None)
         with closing(ManagedNode(node, environment, service)) as managed:

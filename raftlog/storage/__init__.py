@@ -5,6 +5,7 @@ directory.py            one directory of `log.dirs`: lock, identity, background 
 directory_checkpoints.py    what it notes on disk about its logs, and in which order
 directory_names.py      which names in it are partitions; the names of deleted, stray and future logs
 inventory.py, standing.py   what a node remembers about its directories; which of its logs are durable or doubtful
+hangs.py, disk_waits.py     notices a disk that hangs; the operations that wait for one
 segment_counts.py       notices segments that somebody has removed
 log.py                  one partition, from opening to close
 appending.py, reading.py, cutting.py    its other methods: append, read, remove records. log_state.py has what they share
@@ -29,5 +30,6 @@ timestamps.py           finds records by time
 cleaner.py, cleaning.py compaction: which log is next; one round
 aside.py                records that a replica has set aside instead of destroying them
 held.py, departures.py  wait for files and directories that are open elsewhere, which Windows can't rename or remove
+spare_descriptors.py    lets files be opened when the process has no descriptor left
 files.py, handles.py    the only module that opens files; a bound on open ones
 """

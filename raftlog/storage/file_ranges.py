@@ -27,12 +27,12 @@ class LendingFile(File, Protocol):
 
 
 @functools.cache
-def _loans_max() -> int:
+def loans_max() -> int:
     return min(LOANS_MAX, descriptors.limit() // 8)
 
 
 def has_room_for_loan() -> bool:
-    return len(_loans) < _loans_max()
+    return len(_loans) < loans_max()
 
 
 def is_kept(fd: int) -> bool:

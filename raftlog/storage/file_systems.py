@@ -9,6 +9,8 @@ from aiofiles.ospath import wrap
 
 from raftlog.environment import FileSystem
 from raftlog.errors import StorageError
+from raftlog.storage.disk_waits import OS_WAITS
+from raftlog.storage.spare_descriptors import SPARE
 from raftlog.system import file_systems
 
 LOGS_SYNCED_EACH_MAX: Final = 100  # A sync of the whole file system also waits for what other programs have written.
@@ -45,12 +47,12 @@ class OsFileSystem:
 
     async def sync_later(self) -> None:
         try:
-            copy = OsFileSystem(self._path, os.dup(self._fd))  # This may be closed, and its descriptor reused, before the thread is done.
+            copy = OsFileSystem(self._path, SPARE.call(os.dup, self._fd))  # This may be closed, and its descriptor reused, before the thread is done.
         except OSError as error:
             self._has_failed = True
             raise StorageError(f"can't sync the file system of {self._path}: {error.strerror}") from error
         try:
-            await _sync_later(copy)
+            await OS_WAITS.during(_sync_later(copy), self._path, is_sync=True)
         except StorageError:
             self._has_failed = True  # Linux reports a failed write only once.
             raise

@@ -22,10 +22,12 @@ from typing import ClassVar, Final, TypeVar
 
 from aiofiles.ospath import wrap
 
-from raftlog.environment import Buffer, Records, Space
+from raftlog.environment import Buffer, DiskWait, Records, Space
 from raftlog.errors import StorageError, WrongDirectory
+from raftlog.storage.disk_waits import OS_WAITS
 from raftlog.storage.file_ranges import CACHED_FOR_S, Loan, OsFileRange, has_room_for_loan, is_kept
 from raftlog.storage.file_systems import OsFileSystem
+from raftlog.storage.spare_descriptors import SPARE, is_shortage
 from raftlog.system import file_systems, page_cache
 from raftlog.system.files import (
     READ_CACHED,
@@ -61,11 +63,12 @@ def _warn_once(reason: str) -> None:
 
 
 def _open_patiently(path: str, flags: int) -> int:
-    return patiently(open_file, path, flags)
+    return SPARE.call(lambda: patiently(open_file, path, flags))
 
 
 def _failure(verb: str, path: str, error: OSError) -> StorageError:
-    return StorageError(f"can't {verb} {path}: {error.strerror or error}")
+    advice = "; the disk is not at fault: raise the limit of open files" if is_shortage(error) else ""
+    return StorageError(f"can't {verb} {path}: {error.strerror or error}{advice}")
 
 
 class _Syncs:
@@ -170,17 +173,24 @@ class OsFile:
     def fileno(self) -> int:
         return self._fd
 
-    def _duplicate(self) -> OsFile:
-        """Return a copy for a thread: this file may be closed, and its descriptor reused, before the thread is done."""
+    def _duplicate(self) -> OsFile | None:
+        """Return a copy for a thread: this file may be closed, and its descriptor reused, before the thread is done.
+
+        Return None if descriptors are short. The caller then blocks, which keeps further work from piling up.
+        """
         try:
-            return OsFile(self._path, duplicate(self._fd))
+            return OsFile(self._path, duplicate(self._fd)) if SPARE.refill() else None
         except OSError as error:
+            if is_shortage(error):
+                return None
             raise _failure("open", self._path, error) from error
 
     async def read_at_cold(self, offset: int, size_bytes: int) -> bytes:
         copy = self._duplicate()
+        if copy is None:
+            return self.read_at(offset, size_bytes)
         try:
-            data: bytes = await _read_later(copy, offset, size_bytes)
+            data: bytes = await OS_WAITS.during(_read_later(copy, offset, size_bytes), self._path)
             return data
         finally:
             copy.close()
@@ -221,7 +231,7 @@ class OsFile:
         return OsFileRange(loan, offset, size_bytes, head, cached_s)
 
     async def load(self, offset: int, size_bytes: int) -> None:
-        await self._in_thread(lambda fd: page_cache.load(fd, offset, size_bytes))
+        await self._in_thread(lambda fd: SPARE.call(page_cache.load, fd, offset, size_bytes))
 
     async def is_in_flight(self, offset: int) -> bool:
         if not self.can_lend():
@@ -242,13 +252,17 @@ class OsFile:
 
         def run() -> _Result:
             try:
-                return action(copy._fd)
+                return action(self._fd if copy is None else copy._fd)
             except OSError as error:
                 raise _failure("read", self._path, error) from error
             finally:
-                copy.close()
+                if copy is not None:
+                    copy.close()
 
-        return await asyncio.shield(asyncio.get_running_loop().run_in_executor(None, run))
+        if copy is None:
+            return run()
+        running = asyncio.get_running_loop().run_in_executor(None, run)
+        return await OS_WAITS.during(asyncio.shield(running), self._path)
 
     def truncate(self, size_bytes: int) -> None:
         try:
@@ -269,7 +283,11 @@ class OsFile:
 
     async def sync_later(self) -> None:
         copy = self._duplicate()
-        await asyncio.shield(asyncio.get_running_loop().run_in_executor(None, self._syncs.run_and_close, copy, copy._fd))
+        if copy is None:
+            self.sync()
+            return
+        syncing = asyncio.get_running_loop().run_in_executor(None, self._syncs.run_and_close, copy, copy._fd)
+        await OS_WAITS.during(asyncio.shield(syncing), self._path, is_sync=True)
         self._require_synced()
 
     def _require_synced(self) -> None:
@@ -313,7 +331,7 @@ class OsFiles:
 
     def list(self, path: str) -> list[str]:
         try:
-            return sorted(os.listdir(native_path(path)))
+            return sorted(SPARE.call(os.listdir, native_path(path)))
         except FileNotFoundError:
             return []
         except OSError as error:
@@ -357,11 +375,11 @@ class OsFiles:
             raise _failure("remove", path, error) from error
 
     async def remove_later(self, path: str) -> None:
-        await _remove_later(self, path)
+        await OS_WAITS.during(_remove_later(self, path), path)
 
     def remove_tree(self, path: str) -> None:
         try:
-            patiently(shutil.rmtree, native_path(path))
+            SPARE.call(patiently, shutil.rmtree, native_path(path))
         except FileNotFoundError:
             pass
         except OSError as error:
@@ -369,12 +387,12 @@ class OsFiles:
 
     def sync_directory(self, path: str) -> None:
         try:
-            patiently(sync_directory, path)
+            SPARE.call(patiently, sync_directory, path)
         except OSError as error:
             raise _failure("sync directory", path, error) from error
 
     async def sync_directory_later(self, path: str) -> None:
-        await _sync_directory_later(self, path)
+        await OS_WAITS.during(_sync_directory_later(self, path), path, is_sync=True)
 
     def read(self, path: str) -> bytes:
         try:
@@ -418,7 +436,7 @@ class OsFiles:
     async def replace_later(self, path: str, content: bytes) -> None:
         writing = asyncio.ensure_future(_replace_later(self, path, content))
         try:
-            await asyncio.shield(writing)
+            await OS_WAITS.during(asyncio.shield(writing), path, is_sync=True)
         except asyncio.CancelledError:
             await asyncio.wait([writing])  # The thread can't be stopped, and must not overwrite what is written next.
             raise
@@ -430,8 +448,11 @@ class OsFiles:
             raise _failure("look at the space of", path, error) from error
 
     async def space_later(self, path: str) -> Space:
-        space: Space = await _space_later(self, path)
+        space: Space = await OS_WAITS.during(_space_later(self, path), path)
         return space
+
+    def waits(self) -> Sequence[DiskWait]:
+        return OS_WAITS.current()
 
     def file_system(self, directory: str) -> OsFileSystem:
         try:

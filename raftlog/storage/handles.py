@@ -9,9 +9,14 @@ from collections import deque
 from typing import Final, Protocol
 
 from raftlog.environment import File, Files
+from raftlog.storage.spare_descriptors import SPARE
 from raftlog.system import descriptors
 
 OPEN_FILES_MAX: Final = 256  # Three nodes in one process stay below the usual soft limit of 1,024, sockets included.
+
+
+def open_files_max() -> int:
+    return min(OPEN_FILES_MAX, descriptors.limit() // 4)
 
 
 class Holder(Protocol):
@@ -30,7 +35,7 @@ class OpenFiles:
 
     def __init__(self, files: Files, *, files_max: int | None = None) -> None:
         if files_max is None:
-            files_max = min(OPEN_FILES_MAX, descriptors.limit() // 4)
+            files_max = open_files_max()
         assert files_max > 0
         self.files = files
         self._files_max = files_max
@@ -41,7 +46,8 @@ class OpenFiles:
 
     def open(self, path: str, holder: Holder, *, create: bool = False) -> File:
         """Raises StorageError."""
-        while len(self._holders) >= self._files_max:
+        # While descriptors are short, fewer files stay open.
+        while len(self._holders) >= self._files_max or (self._holders and not SPARE.refill()):
             oldest = self._holders.popleft()
             if oldest.used:
                 oldest.used = False

@@ -1,16 +1,24 @@
-"""`raftlog disk accept`: let a node on this machine continue with a new disk, or without logs that it has lost."""
+"""`raftlog disk`: let a node on this machine continue with a new disk, without logs that it has lost, or after its disk was full."""
 
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Annotated, Final
+from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
-from ...command import CommandSession, command
-from ...terminal.output import print_json, print_text
+from raftlog.client.errors import InvalidArgument
+from raftlog.text.display import iso_time, size_text
+from raftlog.text.numbers import parse_size
 
-app = typer.Typer(help="Accept a new disk of a node on this machine.", no_args_is_help=True)
+from ...command import CommandSession, command
+from ...exits import EXIT_FAILED
+from ...terminal.output import print_error, print_json, print_table, print_text, print_warning
+
+if TYPE_CHECKING:
+    from raftlog.datadir.full_disk import FreeingPlan
+
+app = typer.Typer(help="Accept a new disk of a node on this machine, or free a full one.", no_args_is_help=True)
 
 OUTCOMES: Final = {
     "pending": "accepted: start the node, and it copies what it has lost from the other brokers",
@@ -45,3 +53,53 @@ def accept(
         else:
             print_text(f"{directory}: {OUTCOMES[state]}" if directories[1:] else OUTCOMES[state])
     return 0
+
+
+@command(app, "free", "disk free /srv/raftlog/data orders", "disk free /srv/raftlog/data orders --size 10GiB --execute", is_local=True)
+def free(
+    session: CommandSession,
+    directory: Annotated[Path, typer.Argument(metavar="DIRECTORY", help="A log directory of a stopped node.")],
+    topics: Annotated[list[str], typer.Argument(metavar="TOPIC...", help="The topics whose oldest records may be deleted.")],
+    size: Annotated[str | None, typer.Option("--size", metavar="SIZE", help="How much to free, such as 10GiB. Default: 5 % of the disk.")] = None,
+    execute: Annotated[bool, typer.Option("--execute", help="Delete the records. Without this, they are only shown.")] = False,
+) -> int:
+    """Delete the oldest records of topics from the full disk of a stopped node, so that it can start.
+
+    This can't be undone. The other replicas delete the same records when this node leads their partition again. Compacted, tiered and
+    internal topics are refused.
+    """
+    from raftlog.local.full_disk import free_disk
+
+    try:
+        size_bytes = None if size is None else parse_size(size)
+    except ValueError as error:
+        raise InvalidArgument(f"--size {error}") from None
+    if size_bytes is not None and size_bytes <= 0:
+        raise InvalidArgument("--size must be more than 0")
+    plan = free_disk(directory, topics, size_bytes=size_bytes, execute=execute, on_plan=lambda plan: _show(plan, as_json=session.as_json))
+    if not plan.deletions:
+        print_error(f"these topics have no segment in {directory} whose records are all known to be committed: name other topics")
+        return EXIT_FAILED
+    if not session.as_json:
+        freed = size_text(plan.size_bytes)
+        done = f"freed {freed}: start the node, and lower the retention of these topics"
+        print_text(done if execute else f"nothing was changed: --execute deletes these records and frees {freed}")
+    return 0
+
+
+def _show(plan: FreeingPlan, *, as_json: bool) -> None:
+    if not plan.deletions:
+        return
+    if as_json:
+        for each in plan.deletions:
+            offsets = {"start_offset": each.start_offset, "end_offset": each.end_offset}
+            print_json({**each.name._asdict(), **offsets, "size_bytes": each.size_bytes, "written_ms": each.written_ms})
+    else:
+        rows = [
+            (str(each.name), each.start_offset, each.end_offset - 1, iso_time(each.written_ms), size_text(each.size_bytes)) for each in plan.deletions
+        ]
+        print_table(("partition", "first offset", "last offset", "written until", "size"), rows)
+    if plan.size_bytes < plan.wanted_bytes:
+        print_warning(f"these topics can free only {size_text(plan.size_bytes)} of {size_text(plan.wanted_bytes)}")
+    if not plan.knows_configs:
+        print_warning("this node does not store the configs of these topics: make sure that none of them is compacted or tiered")

@@ -98,6 +98,7 @@ class BrokerLifecycle:
         closed_in: BrokerEpoch = NO_BROKER_EPOCH,
         on_registered: Callable[[BrokerEpoch], None] = lambda _epoch: None,
         on_predecessor: Callable[[Broker], None] = lambda _broker: None,
+        wants_to_resign: Callable[[], bool] = lambda: False,
         on_fatal: Callable[[str], None],
     ) -> None:
         """`channel` must not be shared; `close` closes it. `endpoints` are the advertised ones, with real ports.
@@ -105,6 +106,7 @@ class BrokerLifecycle:
         records that it had.
 
         `on_predecessor` gets the earlier registrations with this id that the metadata shows.
+        `wants_to_resign` is asked before each heartbeat. It returns True if other brokers should take over because a disk hangs.
         `on_fatal` gets the reason if the controller refuses to register this broker again, or if it was replaced: the node must stop.
         """
         self._on_fatal = on_fatal
@@ -119,6 +121,7 @@ class BrokerLifecycle:
         self.incarnation_id = incarnation_id
         self._on_registered = on_registered
         self._on_predecessor = on_predecessor
+        self._wants_to_resign = wants_to_resign
         self._refused_ms: int | None = None  # Since when the controller refuses the epoch.
         self._is_duplicate = False  # The controller says that another process has this id.
         self.broker_epoch: BrokerEpoch = NO_BROKER_EPOCH
@@ -316,11 +319,12 @@ class BrokerLifecycle:
     async def _heartbeat(self) -> int:
         """Send a heartbeat. Return the time until the next one, in ms."""
         leaving = self.state is State.LEAVING
+        wants_fence = not self._ready or self._wants_to_resign()
         fields = {
             "broker_id": self._settings.node_id,
             "broker_epoch": self.broker_epoch,
             "current_metadata_offset": self._metadata.image.offset - 1,
-            "want_fence": not self._ready,
+            "want_fence": wants_fence,
             "want_shut_down": leaving,
             "offline_log_dirs": [directory.id for directory in self._directories if directory.failure is not None and directory.id != NO_UUID],
             # Only once the configs in the metadata log are known.
@@ -339,7 +343,7 @@ class BrokerLifecycle:
             if answer.should_shut_down and leaving and not self._released.done():
                 self._released.set_result(None)
             return self._settings.broker_heartbeat_interval_ms if answer.should_shut_down else FENCED_PAUSE_MS
-        return self._fenced(answer.is_fenced)
+        return self._fenced(answer.is_fenced, was_asked_for=wants_fence)
 
     def _lost_registration(self, code: ErrorCode) -> int:
         """Register again only if the id is free: otherwise this process would take the place of its successor. Return the time to wait, in ms."""
@@ -357,7 +361,7 @@ class BrokerLifecycle:
             self._replaced(f"the controller no longer accepts epoch {self.broker_epoch} of broker {self._settings.node_id} ({code.name})")
         return RETRY_PAUSE_MS_MIN
 
-    def _fenced(self, is_fenced: bool) -> int:
+    def _fenced(self, is_fenced: bool, *, was_asked_for: bool) -> int:
         """Update the state from the response to a heartbeat. Return the time until the next heartbeat, in ms."""
         if is_fenced and self.state is State.RUNNING:
             logger.warning("the controller fenced this broker")
@@ -367,6 +371,6 @@ class BrokerLifecycle:
             self._move(State.RUNNING)
             if not self._unfenced.done():
                 self._unfenced.set_result(None)
-        if is_fenced and self._ready:
+        if is_fenced and not was_asked_for:
             return FENCED_PAUSE_MS
         return self._settings.broker_heartbeat_interval_ms

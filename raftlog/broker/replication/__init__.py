@@ -10,6 +10,7 @@ isr.py                  asks the controller to change an ISR
 moves.py                moves replicas between this broker's log directories
 directory_assignments.py    tells the controller in which directory each replica is
 missing_logs.py         keeps replicas offline whose logs are gone
+hung_disk.py            hands partitions over while a disk hangs
 log_reports.py          tells the controller where the logs of partitions without a leader end
 
 As a leader:

@@ -73,6 +73,11 @@ class FollowedLeaders:
             else:
                 fetcher.run(image.address_of(node_id, self._settings.inter_broker_listener_name))
 
+    def unreachable(self) -> dict[NodeId, str]:
+        """Return the leaders from which this broker can't fetch, each with the last error."""
+        fetchers = self._fetchers.items()
+        return {leader: each.unreachable for leader, each in fetchers if each.unreachable and not each.is_idle}
+
     def _delay_ended(self, partition: Partition) -> None:
         self.changed(partition)
         self.apply(self._hosted.image)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterator, Mapping
 
 from raftlog.broker.replication.partition import Partition
@@ -22,6 +23,8 @@ class HostedPartitions:
         self.offline: dict[TopicPartition, TopicId] = {}  # Partitions of this broker whose log directory is offline.
         self.without_log: dict[TopicPartition, TopicId] = {}  # Partitions of this broker that must not get a new log: see missing_logs.py.
         self.remote: RemoteLogs | None = None  # None without an archive.
+        self.may_fetch = asyncio.Event()  # Cleared while a disk hangs: see hung_disk.py.
+        self.may_fetch.set()
         self._by_id: dict[TopicId, dict[int, Partition]] = {}
 
     def __iter__(self) -> Iterator[Partition]:

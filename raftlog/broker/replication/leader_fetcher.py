@@ -89,6 +89,7 @@ class LeaderFetcher:
         self._has_added = False
         self._is_overdue = False  # Another fetch must be sent, but too many are in flight.
         self._connect_failures = 0
+        self.unreachable: str | None = None  # Why the leader can't be reached, until it answers again.
         self._is_stopped = False
 
     @property
@@ -179,7 +180,9 @@ class LeaderFetcher:
                 await self._until_due()
                 peer = await self._connected()
                 await self._round(peer)
+                self.unreachable = None
             except PeerUnreachable as error:
+                self.unreachable = str(error) if self._followed else None
                 await self._pause(error)
             except RaftlogError as error:
                 logger.warning("fetching from node %d: %s", self._leader, error)
@@ -247,6 +250,8 @@ class LeaderFetcher:
     async def _round(self, peer: PeerConnection) -> None:
         """Send one fetch for all partitions that are due, and handle the response."""
         await self._settle()
+        if not self._hosted.may_fetch.is_set():
+            await self._hosted.may_fetch.wait()
         self._apply_throttle()
         session = self._session
         if session is not None and (session.peer is not peer or session.epoch == EPOCH_MAX):

@@ -16,6 +16,7 @@ from raftlog.broker.replication.fetch_requests import FetchRequests
 from raftlog.broker.replication.fetch_service import Fetch, FetchService
 from raftlog.broker.replication.followed_leaders import FollowedLeaders
 from raftlog.broker.replication.hosted import HostedPartitions
+from raftlog.broker.replication.hung_disk import Resignation
 from raftlog.broker.replication.isr import IsrChanges
 from raftlog.broker.replication.log_reports import LogReports
 from raftlog.broker.replication.moves import DirectoryMoves
@@ -74,8 +75,10 @@ from raftlog.ids import (
 from raftlog.network.peer_login import PeerLogin
 from raftlog.protocol.batches import CheckedBatch
 from raftlog.protocol.control_records import encode_end_marker
+from raftlog.protocol.health_report import HealthReport
 from raftlog.protocol.log_ends import DEBUGGING_REPLICA
 from raftlog.storage.cleaner import LogCleaner
+from raftlog.storage.hangs import DiskWatch
 
 if TYPE_CHECKING:
     from raftlog.storage.appending import Appended
@@ -125,6 +128,8 @@ class ReplicaManager:
         self.aside = SetAside(environment, logs, self._hosted, lambda: self._settings, self.login)
         self._leaders = FollowedLeaders(environment, settings, self._hosted, self.login, self._throttles.following, self.aside, self.storage_failed)
         self._syncs = DiskSyncs(self._synced, self.storage_failed)
+        self.disks = DiskWatch(environment, settings, logs.directories)
+        self.resignation = Resignation(self.disks, self._hosted)
         self.reports = LogReports(controller, logs, self._hosted)
         self._roles = ReplicaRoles(
             settings,
@@ -191,6 +196,7 @@ class ReplicaManager:
         await self.cleaner.close()
         await self._background.wait()
         await self._syncs.wait()
+        await self.disks.close()
         for number, partition in enumerate(list(self._hosted), 1):
             partition.fail_waits(NotLeaderOrFollower("this broker is stopping"))
             if number % PARTITIONS_PER_SLICE == 0:
@@ -459,6 +465,10 @@ class ReplicaManager:
     def offline_count(self) -> int:
         """The number of partitions whose log directory is offline, whose log is gone or blocked, or whose records can't be set aside."""
         return len(self._hosted.offline) + len(self.missing.names) + len(self.aside.waiting)
+
+    def health(self) -> HealthReport:
+        """Return what keeps this broker from replicating."""
+        return HealthReport(self.disks.hang, self._leaders.unreachable())
 
     def is_offline(self, partition: TopicPartition) -> bool:
         """True for a partition that `offline_count` counts."""

@@ -12,10 +12,10 @@ from typing import Any
 
 from raftlog.config.node import Settings
 from raftlog.core.controller import tiering
-from raftlog.core.controller.elections import Witness, changes_with, changes_without
+from raftlog.core.controller.elections import Witness, changes_of_resignation, changes_with, changes_without
 from raftlog.core.decision import Deciding, Decision
 from raftlog.core.metadata import records as r
-from raftlog.core.metadata.features import KRAFT_VERSION_FEATURE
+from raftlog.core.metadata.features import KRAFT_VERSION_FEATURE, RESIGNS_FEATURE
 from raftlog.core.metadata.image import Broker, MetadataImage
 from raftlog.errors import (
     BrokerIdNotRegistered,
@@ -146,7 +146,8 @@ def decide_heartbeat(
 ) -> Deciding[r.MetadataRecord, dict[str, Any]]:
     """Decide BrokerHeartbeat: unfence the broker, fence it at its own request, or let it shut down.
 
-    A broker can be unfenced once it has applied the offset of its registration, `registration_offset`. Raises StaleBrokerEpoch.
+    A broker can be unfenced once it has applied the offset of its registration, `registration_offset`. One whose disk hangs is not fenced, so
+    that it keeps the partitions that nobody else can lead. Raises StaleBrokerEpoch.
     """
     broker = check_broker_epoch(image, request.broker_id, request.broker_epoch)
     records: list[r.MetadataRecord] = []
@@ -165,6 +166,8 @@ def decide_heartbeat(
         records += yield from changes_without(image, settings, broker.node_id)
         records.append(_registration_change(broker, fenced=FENCE, in_controlled_shutdown=int(not broker.in_controlled_shutdown)))
         fenced = should_shut_down = True
+    elif request.want_fence and RESIGNS_FEATURE in broker.features:
+        records += yield from changes_of_resignation(image, settings, broker.node_id)
     elif request.want_fence:
         records += (yield from decide_fence(image, broker.node_id, settings=settings)).records
         fenced = True

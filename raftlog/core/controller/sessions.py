@@ -42,6 +42,7 @@ class BrokerSession(Struct):
     heard: bool = False  # This controller has had a request from the broker.
     gone: bool = False
     lost: bool = False
+    closed_ms: int | None = None  # When its connection was lost, until its next heartbeat.
     incarnation_id: uuid.UUID | None = None  # Known once it is heard.
 
 
@@ -65,6 +66,7 @@ class BrokerSessions:
         session.incarnation_id = incarnation_id
         session.heard = True
         session.gone = session.lost = False
+        session.closed_ms = None
         return session
 
     def prolong(self, by_ms: int, *, now_ms: int) -> None:

@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 from ..certificates import check_certificates
 from ..facts import Facts
 from ..findings import Finding, Fix, Level
-from . import archive, aside, clients, disks, leaderless, machines, nodes, replicas, schemas, settings
+from . import archive, aside, clients, disks, health, leaderless, machines, nodes, replicas, schemas, settings
 
 
 class Check(NamedTuple):
@@ -35,6 +35,8 @@ CHECKS: Final[dict[str, Check]] = {
     "listeners": Check(nodes.check_listeners, ("brokers",)),
     "voters": Check(nodes.check_voters, ("quorum",)),
     "log-dirs": Check(disks.check_directories, ("directories",)),
+    "hung-disks": Check(health.check_hung_disks, ("health",)),
+    "unreachable-leaders": Check(health.check_unreachable_leaders, ("health", "partitions")),
     "missing-logs": Check(leaderless.check_missing_logs, ("brokers", "partitions", "directories")),
     "leaderless": Check(leaderless.check_leaderless, ("brokers", "partitions")),
     "set-aside": Check(aside.check_set_aside, ("set_aside",)),

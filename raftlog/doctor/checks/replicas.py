@@ -13,6 +13,7 @@ from raftlog.text.shell import shell_command, with_options
 
 from ..facts import Facts, Partition
 from ..findings import NAMED_MAX, Finding, Fix, Level, listed, some, verb
+from .health import cut_off_followers, has_hung_disk
 from .nodes import start_fix
 
 AUTOMATIC: Final = "auto.leader.rebalance.enable"
@@ -35,7 +36,7 @@ def check_under_replicated(facts: Facts) -> Iterator[Finding]:
     lagging: dict[int, list[Partition]] = defaultdict(list)
     for partition in facts.partitions or ():
         for node in partition.missing if partition.leader >= 0 else ():
-            if node in facts.live:
+            if node in facts.live and node not in cut_off_followers(facts, partition):  # Another check reports those.
                 lagging[node].append(partition)
     for node, partitions in sorted(lagging.items()):
         names = [partition.name for partition in partitions]
@@ -58,6 +59,8 @@ def _why_lagging(facts: Facts, node: int, partitions: Sequence[Partition]) -> tu
         return "The broker can't use the log directory of the replica.", Fix(
             shell_command("raftlog", "cluster", "log-dirs", "--broker", node), "shows the error of its disk"
         )
+    if has_hung_disk(facts, node):
+        return "A disk of the broker hangs.", look
     if broker.silence is not None:
         return "The broker does not answer: its process hangs, or the network is cut.", start_fix(facts, node)
     if throttle is not None and throttle.source == "broker":
@@ -71,11 +74,21 @@ def _why_lagging(facts: Facts, node: int, partitions: Sequence[Partition]) -> tu
 def check_in_sync_minimum(facts: Facts) -> Iterator[Finding]:
     """Partitions that refuse writes now."""
     short: dict[tuple[int, int], list[TopicPartition]] = defaultdict(list)
+    cut_off: list[TopicPartition] = []
     for partition in facts.partitions or ():
         settled = len(partition.replicas) - len(partition.adding)
         wanted = min(int(facts.topic_setting(partition.name.topic, "min.insync.replicas") or 1), settled)  # Kafka asks for no more than there are.
         if partition.leader >= 0 and len(partition.isr) < wanted:
-            short[len(partition.isr), wanted].append(partition.name)
+            names = cut_off if cut_off_followers(facts, partition) else short[len(partition.isr), wanted]
+            names.append(partition.name)
+    if cut_off:  # A lower minimum would put new records only on the broker that the others can't reach.
+        yield Finding(
+            Level.PROBLEM,
+            f"{some(cut_off, 'partition')} {verb(len(cut_off), 'refuses', 'refuse')} writes with acks=all",
+            "Too few replicas are in sync, because followers can't reach the leader. Writes continue when they can.",
+            (Fix(shell_command("raftlog", "topics", "describe", *with_options(arguments(cut_off))), "shows when they are in sync again"),),
+            tuple(map(str, cut_off)),
+        )
     for (count, wanted), names in sorted(short.items()):
         topics = arguments(names)
         yield Finding(

@@ -8,7 +8,7 @@ from collections.abc import Collection, Mapping, Sequence
 from typing import Any, Final
 
 from raftlog.broker.replication.replicas import ReplicaManager
-from raftlog.environment import Files
+from raftlog.environment import Files, Space
 from raftlog.errors import ApiError, ErrorCode, KafkaStorageError, StorageError
 from raftlog.ids import Offset, TopicName, TopicPartition
 from raftlog.network.connection import RequestContext
@@ -24,6 +24,7 @@ from raftlog.storage.manager import LogManager
 
 UNKNOWN_LOW_WATERMARK: Final[Offset] = -1
 UNKNOWN_LAG: Final = -1
+UNKNOWN_SPACE: Final = Space(-1, -1)
 
 _Deletion = tuple[TopicPartition, Offset | asyncio.Future[Offset] | ApiError]
 
@@ -102,7 +103,8 @@ class LogAdminHandlers:
 
     async def _describe(self, directory: LogDirectory, topics: Sequence[Fields] | None) -> dict[str, Any]:
         path = self._paths[directory.path]
-        if directory.failure is None:
+        space = UNKNOWN_SPACE
+        if directory.failure is None and self._replicas.disks.hang is None:  # A hung disk may hold all threads.
             try:
                 space = await self._files.space_later(directory.path)
             except StorageError as error:

@@ -102,6 +102,7 @@ def make_listeners(
             metadata=lambda: metadata.image,
             pause_ms_of=pause_ms_of,
             express=express,
+            slots=environment.connection_slots,
         )
         for endpoint in settings.endpoints
         if (endpoint.listener in settings.controller_listener_names) == (kind is Listeners.CONTROLLER)

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import importlib
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Final
 
 from raftlog.background import BackgroundTasks
@@ -25,13 +26,15 @@ class MetricsServer:
     def __init__(self, node: Node, settings: Settings, environment: Environment) -> None:
         """Raises ConfigError if the settings of the listener are wrong."""
         self._node = node
-        self._listener = ScrapeListener(settings, environment.network, self._answer)
+        self._listener = ScrapeListener(settings, environment.network, self._answer, slots=environment.connection_slots)
         self._registry: Any = None
         self._slices = Slices(environment.clock)
         self._families: list[Any] = []
         self._turn = asyncio.Lock()
         self._scrapes_waiting = 0
         self._background = BackgroundTasks()
+        # Not the loop's threads: a disk that hangs may hold them all. It starts with the first request.
+        self._thread = ThreadPoolExecutor(1, thread_name_prefix="raftlog-metrics")
 
     async def start(self) -> None:
         """Open the port. Raises RaftlogError if the address can't be used."""
@@ -39,7 +42,7 @@ class MetricsServer:
 
     async def _create_registry(self) -> None:
         """Load Prometheus' library at the first request, because that takes 100 ms."""
-        await asyncio.to_thread(importlib.import_module, "prometheus_client")
+        await asyncio.get_running_loop().run_in_executor(self._thread, importlib.import_module, "prometheus_client")
         from prometheus_client import CollectorRegistry, GCCollector, PlatformCollector, ProcessCollector
 
         self._registry = CollectorRegistry(auto_describe=False)
@@ -59,7 +62,7 @@ class MetricsServer:
             from prometheus_client import generate_latest
 
             self._families = await self._slices.run(families(self._node))
-            text: bytes = await asyncio.to_thread(generate_latest, self._registry)
+            text: bytes = await asyncio.get_running_loop().run_in_executor(self._thread, generate_latest, self._registry)
             return text
 
     def _answer(self, transport: asyncio.Transport) -> None:
@@ -83,3 +86,4 @@ class MetricsServer:
         await self._listener.close()
         self._background.cancel()
         await self._background.wait()
+        self._thread.shutdown(wait=False)

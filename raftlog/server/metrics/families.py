@@ -10,6 +10,7 @@ from typing import Any, Final, Protocol, TypeVar
 
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.core.telemetry.points import Point
+from raftlog.environment import ConnectionSlots
 from raftlog.ids import NodeId
 from raftlog.network.latencies import BUCKETS_S as LATENCY_BUCKETS_S
 from raftlog.network.latencies import Latencies, Latency
@@ -34,6 +35,7 @@ class Node(Protocol):
     broker: BrokerRole | None
     controller: ControllerRole | None
     loop_watch: LoopWatch | None
+    connection_slots: ConnectionSlots | None
 
     @property
     def node_id(self) -> NodeId: ...
@@ -65,6 +67,11 @@ FIGURES: Final[tuple[Figure, ...]] = (
         lambda node: _present(node.broker).replicas.offline_count,
     ),
     (
+        "kafka_log_disk_hung",
+        "1 while a disk of this broker hangs.",
+        lambda node: float(_present(node.broker).replicas.disks.hang is not None),
+    ),
+    (
         "kafka_log_set_aside_bytes",
         "Records that may have been committed, that replicas have set aside, and that are not restored yet.",
         lambda node: sum(entry.aside.size_bytes for entry in _present(node.broker).replicas.aside.entries() if not entry.is_restored),
@@ -75,6 +82,11 @@ FIGURES: Final[tuple[Figure, ...]] = (
         lambda node: len(_present(node.broker).replicas.aside.waiting),
     ),
     ("kafka_server_socket_connections", "Open connections of clients and brokers.", lambda node: _connections(node.broker)),
+    (
+        "kafka_server_socket_connections_refused_total",
+        "Connections that were refused because of the limit of open files.",
+        lambda node: 0 if node.connection_slots is None else node.connection_slots.refused_count,
+    ),
     (
         "kafka_server_replication_bytes_out_total",
         "Bytes of records that followers fetched here.",

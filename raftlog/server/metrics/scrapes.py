@@ -16,7 +16,7 @@ from typing import Any, Final, cast
 
 from raftlog.background import BackgroundTasks
 from raftlog.config.node import METRICS_LISTENER, Settings
-from raftlog.environment import ListeningSocket, Network
+from raftlog.environment import ConnectionSlots, ListeningSocket, Network
 from raftlog.errors import ConfigError, RaftlogError
 from raftlog.network.addresses import format_address, socket_problem
 from raftlog.network.refusals import Refusals
@@ -35,7 +35,9 @@ _UNAUTHORIZED: Final = b'HTTP/1.1 401 Unauthorized\r\nWWW-Authenticate: Basic re
 class ScrapeListener:
     """Accepts requests on `metrics.listener`."""
 
-    def __init__(self, settings: Settings, network: Network, answer: Callable[[asyncio.Transport], None]) -> None:
+    def __init__(
+        self, settings: Settings, network: Network, answer: Callable[[asyncio.Transport], None], *, slots: ConnectionSlots | None = None
+    ) -> None:
         """`answer` gets the transport of each request that may see the metrics. Raises ConfigError if a setting or file is wrong."""
         host, colon, port = (settings.metrics_listener or "").rpartition(":")
         if not (colon and port.isdigit()):
@@ -50,6 +52,7 @@ class ScrapeListener:
         self.failure_delay_s = own.connection_failed_authentication_delay_ms / 1000
         self.turns = LoginTurns()
         self.answer = answer
+        self.slots = slots
         self.refusals = Refusals(METRICS_LISTENER)
         self.background = BackgroundTasks()
         self._network = network
@@ -84,6 +87,8 @@ class _Scrape(asyncio.BufferedProtocol):
         self._peer = format_address(transport.get_extra_info("peername"))
         self._timer = asyncio.get_running_loop().call_later(REQUEST_TIMEOUT_S, transport.close)
         self._transport = transport
+        if self._listener.slots is not None:  # A request is short, so it can be served as a guest.
+            self._listener.slots.take(self, cast(asyncio.Transport, transport).abort)
         if self._listener.tls is not None:
             self._transport = TlsTransport(cast(asyncio.Transport, transport), self, self._listener.turns)
             self._listener.background.spawn(self._encrypt(self._listener.tls))
@@ -135,5 +140,7 @@ class _Scrape(asyncio.BufferedProtocol):
         self._transport.close()
 
     def connection_lost(self, exc: Exception | None) -> None:
+        if self._listener.slots is not None:
+            self._listener.slots.release(self)
         if self._timer is not None:
             self._timer.cancel()

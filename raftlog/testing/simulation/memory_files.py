@@ -10,12 +10,13 @@ Bytes that were lent count as in flight until the power is lost, as if their pee
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import closing
 from typing import Final
 
-from raftlog.environment import Buffer, File, Space, SystemClock
+from raftlog.environment import Buffer, DiskWait, File, Space, SystemClock
 from raftlog.errors import StorageError, WrongDirectory
+from raftlog.storage.disk_waits import DiskWaits
 
 SECTOR_BYTES: Final = 512
 SPACE_BYTES: Final = 1 << 30  # The size that it reports. It is not enforced.
@@ -153,6 +154,7 @@ class MemoryFile:
         inode.sync()
 
     async def sync_later(self) -> None:
+        await self._files.wait_for_sync(self._path)
         self.sync()
 
     def close(self) -> None: ...
@@ -171,6 +173,7 @@ class MemoryFileSystem:
 
     async def sync_later(self) -> None:
         try:
+            await self._files.wait_for_sync(self._directory)
             self._files.enter("sync", self._directory)
         except StorageError:
             self.can_sync = False
@@ -186,6 +189,8 @@ class MemoryFiles:
     def __init__(self, on_operation: OperationHook | None = None, *, wall_ms: Callable[[], int] | None = None) -> None:
         self.on_operation = on_operation
         self.wall_ms = wall_ms or SystemClock().wall_ms
+        self.sync_delay: Callable[[str], Awaitable[None]] | None = None  # Holds up each sync off the event loop. Gets the path.
+        self._waits = DiskWaits()
         self.life = 0  # Counts crashes.
         self._names: dict[str, _Inode] = {}
         self._durable_names: dict[str, _Inode] = {}
@@ -196,6 +201,13 @@ class MemoryFiles:
     def enter(self, operation: str, path: str) -> None:
         if self.on_operation is not None:
             self.on_operation(operation, path)
+
+    async def wait_for_sync(self, path: str) -> None:
+        if self.sync_delay is not None:
+            await self._waits.during(self.sync_delay(path), path, is_sync=True)
+
+    def waits(self) -> Sequence[DiskWait]:
+        return self._waits.current()
 
     def crash(self, chance: random.Random, *, lost: Callable[[str], bool] = lambda _path: True) -> None:
         """Lose power: close all files and keep only a random part of what was not synced.
@@ -284,6 +296,7 @@ class MemoryFiles:
         self._name_changes = rest
 
     async def sync_directory_later(self, path: str) -> None:
+        await self.wait_for_sync(path)
         self.sync_directory(path)
 
     def file_system(self, directory: str) -> MemoryFileSystem:
@@ -323,6 +336,7 @@ class MemoryFiles:
         self.sync_directory(path.rpartition("/")[0])
 
     async def replace_later(self, path: str, content: bytes) -> None:
+        await self.wait_for_sync(path)
         self.replace(path, content)
 
     async def space_later(self, path: str) -> Space:

@@ -99,6 +99,7 @@ ELSEWHERE = {
     "quorum recover": "needs a lost quorum: test_cli_recovery.py",
     "certificates issue": "needs the files of a secure node: test_own_certificate.py",
     "disk accept": "needs a lost disk: test_lost_disks.py",
+    "disk free": "needs a stopped node: test_cli_full_disk.py",
     "log dump": "reads files, and its lines differ by what is in them: test_dump.py",
     "restore": "needs an archive: archive/test_restore.py",
     **dict.fromkeys(("log restore", "log discard"), "need records that were set aside: test_cli_restore.py"),

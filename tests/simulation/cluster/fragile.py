@@ -14,7 +14,9 @@ from typing import Any, Final
 from raftlog.config.node import Settings
 from raftlog.core.metadata.features import MIN_ISR_CONFIG
 from raftlog.core.metadata.image import MetadataImage
+from raftlog.environment import Environment
 from raftlog.errors import StorageError
+from raftlog.network.connection_budget import ConnectionBudget
 from raftlog.server.node import Node
 from raftlog.testing.simulation.cluster import LOOK_EVERY_S, SimulatedCluster
 from tests.simulation.cluster.logged import BROKEN, DEAD_DISK
@@ -97,6 +99,7 @@ class FragileCluster(SimulatedCluster):
         for node_id, disk in self.disks.items():
             disk.on_operation = partial(self._look, node_id)
         self.disk_faults: dict[int, DiskFault | CrashPoint] = {}
+        self.connections_max: int | None = None  # For each node that starts from now on.
         self.failures: list[str] = []
         self.on_image: Callable[[int, MetadataImage], None] = lambda _node_id, _image: None
         self._ends: list[asyncio.Task[None]] = []
@@ -115,6 +118,11 @@ class FragileCluster(SimulatedCluster):
         if isinstance(disk := self.disks[node_id], WindowsMounts):
             disk.end_process()
         super().start(node_id)
+
+    def _new_node(self, node_id: int, environment: Environment) -> Node:
+        if self.connections_max is not None:
+            environment = dataclasses.replace(environment, connection_slots=ConnectionBudget(self.connections_max))
+        return super()._new_node(node_id, environment)
 
     # --- what is there ------------------------------------------------------------------------------------------------
 

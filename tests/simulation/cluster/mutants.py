@@ -56,6 +56,7 @@ from tests.simulation.cluster import (
     flush_mark_mutants,  # noqa: F401 - registers its own bugs
     logged,
     machine_mutants,  # noqa: F401 - registers its own bugs
+    overload_mutants,  # noqa: F401 - registers its own bugs
     permission_mutants,  # noqa: F401 - registers its own bugs
     sharing_mutants,  # noqa: F401 - registers its own bugs
     standby_mutants,  # noqa: F401 - registers its own bugs
@@ -121,6 +122,8 @@ def hunt(planted: Mutant, *, first: int = 1, seeds_max: int = SEEDS_MAX, faults_
 def _run(planted: Mutant, seed: int, faults_until_s: float) -> Outcome:
     if planted.needs_tiering:
         return tiering.simulate(seed, faults_until_s=faults_until_s)
+    if planted.own_run is not None:
+        return planted.own_run(seed)
     if planted.needs_machines:
         return run_machines(seed)
     drawn = plan(seed, until_s=faults_until_s, windows=planted.needs_windows)

@@ -11,12 +11,14 @@ from raftlog.testing.simulation import nemesis
 from raftlog.testing.simulation.memory_store import StoreFault
 from raftlog.testing.simulation.nemesis import Link, both_ways, reversed_links
 from raftlog.testing.simulation.schedule import Fault, Plan
+from tests.simulation.cluster import hung_disks
 from tests.simulation.cluster.fragile import DiskFault, FragileCluster, of_all, of_metadata, second_disk, swaps, writes_of_metadata
 from tests.simulation.cluster.logged import BROKEN, FULL
 
 LOOK_EVERY_S: Final = 0.1
 WHOLE_WAIT_S_MAX: Final = 20.0
 LEADERS_MOVE_S_MAX: Final = 15.0  # Other faults may keep the cluster from electing others for a while.
+RESIGNS_S_MAX: Final = 40.0  # The same, and a pause or a restart delays the detection of a hung disk.
 CALM_WAIT_S_MAX: Final = 10.0  # No other fault starts meanwhile.
 FLAPS: Final = 6
 JUMP_EVERY_S: Final = 0.5
@@ -72,6 +74,7 @@ class Nemesis(nemesis.Nemesis):
             "kill all": self._kill,
             "disk full": self._break_disk,
             "fsync error": self._break_disk,
+            "disk hangs": self._hang_disk,
             "clock jump": self._jump_clock,
             "one disk fails": self._break_one_disk,
             **dict.fromkeys(STORE_FAULTS, self._break_store),
@@ -250,6 +253,17 @@ class Nemesis(nemesis.Nemesis):
         while disk.struck and not disk.ended and node_id in self._cluster.running:  # noqa: ASYNC110 - there are several ways to stop
             await asyncio.sleep(LOOK_EVERY_S)  # It is still stopping.
         self._start([node_id])
+
+    async def _hang_disk(self, fault: Fault) -> None:
+        """Let no sync return. After a long hang, the node must have left the partitions that others can lead."""
+        node_id = fault.nodes[0]
+        if self._cluster.disks[node_id].sync_delay is not None or not self._cluster.is_ready(node_id):
+            return
+        self._begin(fault)
+        with hung_disks.hanging(self._cluster, node_id):
+            await asyncio.sleep(fault.for_s)
+            if fault.for_s > hung_disks.HANG_S:
+                await hung_disks.check_resignation(self._cluster, node_id, within_s=RESIGNS_S_MAX)
 
     async def _break_one_disk(self, fault: Fault) -> None:
         """Make one of the node's two log directories fail. The node must go on, and its leaders there must move. Then repair it.

@@ -18,6 +18,8 @@ DURABLE_SHARE: Final = 0.2  # Share of seeds in which acknowledgements wait for 
 DURABLE: Final = {"log.flush.interval.messages": "1"}
 DISKS_SHARE: Final = 0.3  # Share of seeds whose nodes have two disks, of which one fails at times.
 DISKS_FAIL_EVERY_S: Final = 15.0
+HANGS_SHARE: Final = 0.3  # Share of seeds in which a disk hangs, if the run is long enough for that.
+HANG_S_MAX: Final = 20.0
 SHARING_SHARE: Final = 0.4  # Share of seeds with a share group.
 PERMISSIONS_SHARE: Final = 0.3  # Share of seeds in which ACLs count, and change.
 DRIFT_MAX: Final = 0.02
@@ -92,6 +94,8 @@ def plan(seed: int, *, until_s: float = FAULTS_UNTIL_S, windows: bool = False) -
     drawn = Plan(seed, until_s, faults, nodes, voters, drifts, moves, transactions, permissions=permissions, sharing=sharing, min_isr=min_isr)
     drawn = replace(drawn, windows=windows)
     drawn = with_disks(drawn) if random.Random(f"{seed} disks").random() < DISKS_SHARE else drawn
+    if until_s >= HANG_S_MAX and random.Random(f"{seed} hangs").random() < HANGS_SHARE:
+        drawn = with_hung_disks(drawn)
     return durable(drawn) if random.Random(f"{seed} durable").random() < DURABLE_SHARE else drawn
 
 
@@ -104,6 +108,17 @@ def with_disks(drawn: Plan) -> Plan:
         for at_s in starts
     ]
     return replace(drawn, disks=True, faults=tuple(sorted((*drawn.faults, *failing), key=lambda fault: fault.at_s)))
+
+
+def with_hung_disks(drawn: Plan) -> Plan:
+    """Return the plan with a disk that hangs until its broker resigns, and with another hang that may be short."""
+    chance = random.Random(f"{drawn.seed} hung disks")
+    hangs = []
+    for shortest_s in (HANG_S_MAX * 0.6, 1.0):
+        for_s = chance.uniform(shortest_s, HANG_S_MAX)
+        at_s = chance.uniform(0, drawn.until_s - for_s)
+        hangs.append(Fault(round(at_s, 3), "disk hangs", round(for_s, 3), (chance.randint(1, drawn.nodes),)))
+    return replace(drawn, faults=tuple(sorted((*drawn.faults, *hangs), key=lambda fault: fault.at_s)))
 
 
 def durable(drawn: Plan) -> Plan:

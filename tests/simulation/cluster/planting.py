@@ -34,6 +34,7 @@ class Mutant:
     needs_machines: bool = False  # True if it takes machines with several brokers.
     needs_tiering: bool = False  # True if it takes a run of `tiering/run.py`.
     needs_flush_marks: bool = False  # True if it takes the single log of `flush_mark_runs.py`.
+    own_run: Callable[[int], Any] | None = None  # If it takes a scripted run: returns its outcome for a seed.
     scene: Callable[[int], Any] | None = None  # If it takes an operator: returns the plan of such a run for a seed.
 
 

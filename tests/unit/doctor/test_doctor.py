@@ -35,10 +35,11 @@ from raftlog.doctor.gathering import read_quorum
 from raftlog.ids import TopicPartition
 from raftlog.protocol.archive_report import ArchiveReport, Filling, Late, Problem, Stray
 from raftlog.protocol.aside_report import AsideReport, Kept, Waiting
+from raftlog.protocol.health_report import HealthReport, HungDisk
 
 GIB = 1 << 30
 HOUR_S = 3600.0
-OTHER_PROGRAMS = {"bin/kafka-server-start.sh", "timedatectl", "chown", "rm"}
+OTHER_PROGRAMS = {"bin/kafka-server-start.sh", "timedatectl", "dmesg", "chown", "rm"}
 APP = typer.main.get_command(make_app())
 
 
@@ -134,6 +135,17 @@ WRONG: dict[str, tuple[dict[str, Any], list[str]]] = {
             "while uploads are behind, the disk of broker 1 lasts for 2d 12h",
             "2 remote segments of partition orders-0 are not part of the log, such as a/0/c.log",
         ],
+    ),
+    "hung-disks": (
+        {"health": {1: HealthReport(), 2: HealthReport(HungDisk("/srv", 45_000))}},
+        ["the disk of broker 2 hangs: /srv has not answered for 45s"],
+    ),
+    "unreachable-leaders": (
+        {
+            "health": dict.fromkeys((2, 3), HealthReport(unreachable_leaders={1: "10.0.0.1:9091: connection refused"})),
+            "partitions": [partition("orders-0", (1, 2, 3), isr=(1,)), partition("orders-1", (2, 3, 1))],
+        },
+        ["brokers 2 and 3 can't fetch from broker 1: 10.0.0.1:9091: connection refused"],
     ),
     "set-aside": (
         {
@@ -411,6 +423,15 @@ def test_a_tiered_topic_on_a_full_disk_need_not_lose_records() -> None:
     full = [Directory(1, "10.0.0.1", "/srv", None, 100 * GIB, GIB, largest="orders")]
     (finding,) = examine(changed(directories=full, topic_settings={"orders": topic(remote_storage_enable="true")}))
     assert [fix.command for fix in finding.fixes[1:]] == ["raftlog topics alter orders --config local.retention.ms=3600000"]
+
+
+def test_followers_that_cannot_reach_their_leader_are_not_blamed() -> None:
+    changes, _ = WRONG["unreachable-leaders"]
+    found = examine(changed(**changes))
+    assert [finding.check for finding in found] == ["unreachable-leaders", "in-sync-minimum"]
+    for fix in (fix for finding in found for fix in finding.fixes):
+        check_command(fix.command)
+        assert "min.insync.replicas" not in fix.command
 
 
 def test_every_check_has_a_case() -> None:

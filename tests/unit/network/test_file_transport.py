@@ -135,7 +135,7 @@ def test_a_range_outlives_its_file_and_its_descriptor(run: Any, file: OsFile, tm
 def test_unsent_ranges_keep_a_limited_number_of_files_open(run: Any, file: OsFile, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     gc.collect()
     loans_max = len(file_ranges._loans) + 1
-    monkeypatch.setattr(file_ranges, "_loans_max", lambda: loans_max)
+    monkeypatch.setattr(file_ranges, "loans_max", lambda: loans_max)
     monkeypatch.setattr(page_cache, "evict", lambda *_: True)
     ranges: list[Any] = [file.lend(0, 1000, CONTENT[:HEAD_BYTES]) for _ in range(2)]
     file.close()

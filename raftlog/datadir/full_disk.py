@@ -1,0 +1,224 @@
+"""Frees space in the log directory of a stopped node, by deleting the oldest segments of topics.
+
+It must work without a free byte, so it writes only empty files. After each step the directory looks
+as after a crash during retention, which every release and Apache Kafka can start from.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import heapq
+import os
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from raftlog.client.errors import InvalidArgument, file_error
+from raftlog.core.metadata.image import MetadataImage
+from raftlog.datadir.stored import PartitionFiles, Segment, partitions_in, read_metadata
+from raftlog.errors import WrongDirectory
+from raftlog.ids import BROKERS_TOPICS, METADATA_TOPIC, Offset, TopicPartition
+from raftlog.storage import checkpoints
+from raftlog.storage.files import OsFiles
+from raftlog.storage.producer_snapshots import SNAPSHOT_SUFFIX
+from raftlog.storage.scanning import Scan
+from raftlog.storage.segment_files import DELETED, LOG_SUFFIX, SUFFIXES, SWAP, file_name
+from raftlog.system.file_systems import space_of
+from raftlog.system.permissions import inherit_owner
+
+DEFAULT_SHARE: Final = 0.05  # Of the disk. A node needs room to start, until retention has run.
+SCHEMAS_TOPIC: Final = "_schemas"
+
+
+@dataclass(slots=True)
+class Deletion:
+    """The oldest segments of one partition. They hold the offsets below `end_offset`."""
+
+    name: TopicPartition
+    directory: str
+    start_offset: Offset
+    end_offset: Offset
+    segments: list[Segment] = field(default_factory=list)
+
+    @property
+    def size_bytes(self) -> int:
+        return sum(segment.size_bytes for segment in self.segments)
+
+    @property
+    def written_ms(self) -> int:
+        """When the newest of the segments was last written."""
+        return int(1000 * max(segment.modified_s for segment in self.segments))
+
+
+class FreeingPlan(NamedTuple):
+    """What will be deleted. `knows_configs` is False on a broker that stores no metadata log."""
+
+    deletions: list[Deletion]
+    wanted_bytes: int
+    knows_configs: bool
+
+    @property
+    def size_bytes(self) -> int:
+        return sum(deletion.size_bytes for deletion in self.deletions)
+
+
+class _Candidate(NamedTuple):
+    """A segment that may be deleted once those before it are."""
+
+    log: PartitionFiles
+    segment: Segment
+    end_offset: Offset
+
+
+def free_space(
+    directory: Path,
+    topics: Collection[str],
+    *,
+    size_bytes: int | None = None,
+    metadata_directories: Sequence[Path] = (),
+    default_policy: str = "delete",
+    execute: bool,
+    on_plan: Callable[[FreeingPlan], object],
+) -> FreeingPlan:
+    """Choose the oldest segments of `topics` that make up `size_bytes`, and with `execute` delete them.
+
+    `on_plan` is called before anything changes. `metadata_directories` are further places where the
+    node may have its metadata log. `default_policy` is its `log.cleanup.policy`.
+    Raises ClientError, StorageError.
+    """
+    if not (directory / checkpoints.META_PROPERTIES).is_file():
+        raise InvalidArgument(f"{directory} is not a log directory: name one of the node's log.dirs")
+    try:
+        unlock = OsFiles().lock(str(directory / checkpoints.LOCK))
+    except WrongDirectory:
+        raise InvalidArgument(f"a node is using {directory}: stop it, or use `raftlog topics delete-records`") from None
+    try:
+        images = (read_metadata(place).image for place in (directory, *metadata_directories))
+        image = max(images, key=lambda image: image.offset)
+        _require_expendable(directory, topics, image, default_policy)
+        plan = _plan(directory, topics, image, size_bytes)
+        on_plan(plan)
+        if execute and plan.deletions:
+            _carry_out(directory, plan)
+        return plan
+    except OSError as error:
+        raise file_error(error.filename or directory, error) from None
+    finally:
+        unlock()
+
+
+def _plan(directory: Path, topics: Collection[str], image: MetadataImage, size_bytes: int | None) -> FreeingPlan:
+    logs = [log for log in partitions_in(directory) if log.topic in topics and not log.is_stray]
+    for topic in topics:
+        if all(log.topic != topic for log in logs):
+            raise InvalidArgument(f"{directory} has no partition of the topic {topic}")
+    total_bytes, _ = space_of(directory)
+    wanted_bytes = int(DEFAULT_SHARE * total_bytes) if size_bytes is None else size_bytes
+    high_watermarks = _read_offsets(directory, checkpoints.HIGH_WATERMARKS)
+    candidates = [_candidates(log, image, high_watermarks.get(_name_of(log), 0)) for log in logs]
+    deletions: dict[str, Deletion] = {}
+    chosen_bytes = 0
+    for log, segment, end_offset in heapq.merge(*candidates, key=lambda each: each.segment.modified_s):
+        first = Deletion(_name_of(log), log.path, _base_of(segment), end_offset)
+        deletion = deletions.setdefault(log.path, first)
+        deletion.segments.append(segment)
+        deletion.end_offset = end_offset
+        chosen_bytes += segment.size_bytes
+        if chosen_bytes >= wanted_bytes:
+            break
+    ordered = sorted(deletions.values(), key=lambda deletion: deletion.name)
+    return FreeingPlan(ordered, wanted_bytes, knows_configs=all(topic in image.topics for topic in topics))
+
+
+def _require_expendable(directory: Path, topics: Collection[str], image: MetadataImage, default_policy: str) -> None:
+    """Raise InvalidArgument unless retention could delete the oldest records of the topics, too."""
+    cleaned = {name.topic for name in _read_offsets(directory, checkpoints.CLEANED_OFFSETS)}
+    for topic in topics:
+        if topic in (*BROKERS_TOPICS, METADATA_TOPIC, SCHEMAS_TOPIC):
+            raise InvalidArgument(f"{topic} is an internal topic, whose oldest records are still in use")
+        configs = image.topic_configs(topic)
+        policy = configs.get("cleanup.policy", "compact" if topic in cleaned else default_policy)
+        if "delete" not in policy:
+            raise InvalidArgument(f"{topic} is compacted: its oldest records may be the only values of their keys")
+        if configs.get("remote.storage.enable", "").lower() == "true":
+            raise InvalidArgument(f"{topic} is tiered: deleting segments that are not uploaded yet would leave a gap in it")
+
+
+def _candidates(log: PartitionFiles, image: MetadataImage, high_watermark: Offset) -> Iterator[_Candidate]:
+    """Yield the segments with only committed records, oldest first.
+
+    Other records may have been replaced under the next leader. A log that started after them would
+    make the other replicas delete records that nobody has seen in the plan.
+    """
+    if not log.segments or any(name.endswith(SWAP) for name in os.listdir(log.path)):
+        return  # After an interrupted compaction, only a start knows which segments count.
+    state = image.partition(_name_of(log))
+    is_only_replica = state is not None and len(state.replicas) == 1
+    for segment, following in zip(log.segments, (*log.segments[1:], None), strict=True):
+        end_offset = _end_of(segment) if following is None else _base_of(following)
+        if end_offset is None or (end_offset > high_watermark and not is_only_replica):
+            return
+        if following is None and end_offset < high_watermark:
+            return  # Its end is missing. The next start must notice that.
+        yield _Candidate(log, segment, end_offset)
+
+
+def _end_of(segment: Segment) -> Offset | None:
+    """Return the offset after the last whole batch, or None. A full disk may cut one short."""
+    end_offset = None
+    scan = Scan(0, segment.size_bytes, crc=True)
+    with contextlib.closing(OsFiles().open(segment.path)) as file:
+        while (wanted := scan.wanted()) is not None:
+            for _, header, _ in scan.feed(file.read_at(*wanted)):
+                end_offset = header.end_offset
+    return end_offset
+
+
+def _carry_out(directory: Path, plan: FreeingPlan) -> None:
+    files = OsFiles()
+    # After a clean stop, a start would take the deleted segments for lost ones.
+    files.remove(str(directory / checkpoints.CLEAN_SHUTDOWN))
+    files.sync_directory(str(directory))
+    for deletion in plan.deletions:
+        _delete(Path(deletion.directory), deletion)
+
+
+def _delete(log: Path, deletion: Deletion) -> None:
+    files = OsFiles()
+    # Indexes can be rebuilt. They go first, because a full disk may have no room for a new name.
+    for segment in deletion.segments:
+        for suffix in SUFFIXES:
+            if suffix != LOG_SUFFIX:
+                files.remove(str(log / file_name(_base_of(segment), suffix)))
+    # The log keeps its offsets even if all its records go.
+    _create_empty(log / file_name(deletion.end_offset, LOG_SUFFIX))
+    for segment in deletion.segments:
+        # This name tells the next start that the segment was deleted on purpose.
+        _create_empty(Path(segment.path + DELETED))
+        files.sync_directory(str(log))
+        files.remove(segment.path)
+    # An older snapshot could bring back a transaction whose end was deleted.
+    for snapshot in log.glob(f"*{SNAPSHOT_SUFFIX}"):
+        if snapshot.stem.isdecimal() and int(snapshot.stem) < deletion.end_offset:
+            files.remove(str(snapshot))
+    files.sync_directory(str(log))
+
+
+def _create_empty(path: Path) -> None:
+    """Create a file for the node's user, unless it exists."""
+    if not path.exists():
+        OsFiles().open(str(path), create=True).close()
+        inherit_owner(path)
+
+
+def _read_offsets(directory: Path, name: str) -> Mapping[TopicPartition, Offset]:
+    return checkpoints.OffsetCheckpoints(OsFiles(), str(directory)).read(name)
+
+
+def _name_of(log: PartitionFiles) -> TopicPartition:
+    return TopicPartition(log.topic, int(log.name.rpartition("-")[2]))
+
+
+def _base_of(segment: Segment) -> Offset:
+    return int(Path(segment.path).stem)

@@ -1,0 +1,27 @@
+"""Asks the brokers for disks that hang, and for leaders that they can't reach."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from raftlog.admin.queries.configs import BROKER, Resource, describe_configs
+from raftlog.client.errors import ClientError
+from raftlog.protocol.health_report import CONFIG_NAME, HealthReport
+
+if TYPE_CHECKING:
+    from raftlog.client.brokers import Brokers
+
+
+def health_reports(brokers: Brokers) -> dict[int, HealthReport]:
+    """Return the reports of the brokers that have one. Raises ClientError."""
+    reports = {}
+    for node in brokers.node_ids():
+        configs = describe_configs(brokers, Resource(BROKER, str(node)), [CONFIG_NAME])
+        text = next((config.value for config in configs if config.name == CONFIG_NAME), None)
+        if text is None:
+            continue
+        try:
+            reports[node] = HealthReport.parse(text)
+        except ValueError as error:
+            raise ClientError(f"the report of broker {node} on its health can't be read: {error}") from None
+    return reports

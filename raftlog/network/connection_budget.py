@@ -1,0 +1,95 @@
+"""Keeps the connections to all listeners of a node within its limit of open files.
+
+Clients get what the node's files do not need. When that is used up, a few more connections are
+accepted as guests, because only the first request tells who has connected. Other nodes then stay,
+and clients are refused. The oldest guest makes room for a new one, so silent ones lock nobody out.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import re
+from collections.abc import Awaitable, Callable
+from typing import Final
+
+from raftlog.environment import ConnectionSlots
+from raftlog.network.connection import RequestContext, Response, ServerConnection
+from raftlog.protocol.frames import MalformedFrame
+
+NODES_SHARE: Final = 8  # One in so many connections is reserved for other nodes.
+NODES_MAX: Final = 1024
+WARNING_EVERY_S: Final = 60.0
+
+# The client ids of raftlog's nodes and of Apache Kafka's. A client that poses as a node can take
+# the place of one, but never a descriptor that the files need.
+NODE_CLIENT_ID: Final = re.compile(r"raftlog-.+-\d+|broker-\d+(-.+)?|raft-(client-)?\d+|\d+|raftlog-volume")
+TOOL_CLIENT_IDS: Final = frozenset({"raftlog-cli", "raftlog-recovery"})  # They are served as guests.
+
+logger = logging.getLogger(__name__)
+
+
+class ConnectionBudget:
+    """See `environment.ConnectionSlots`."""
+
+    def __init__(self, connections_max: int) -> None:
+        self.refused_count = 0
+        self._connections_max = connections_max
+        self._clients_max = connections_max - min(connections_max // NODES_SHARE, NODES_MAX)
+        self._settled: set[object] = set()
+        self._guests: dict[object, Callable[[], None]] = {}  # Oldest first, each with what closes it.
+        self._warned_s: float | None = None
+
+    def take(self, connection: object, abort: Callable[[], None]) -> bool:
+        has_room = len(self._settled) < self._clients_max
+        if has_room:
+            self._settled.add(connection)
+        else:
+            self._guests[connection] = abort
+            self._warn()
+        if len(self._settled) + len(self._guests) > self._connections_max:
+            abort_oldest = self._guests.pop(next(iter(self._guests)))
+            self.refused_count += 1
+            abort_oldest()
+        return has_room
+
+    def settle(self, connection: object, *, is_node: bool) -> bool:
+        if connection not in self._guests:
+            return False
+        if not is_node and len(self._settled) >= self._clients_max:
+            self.refused_count += 1
+            return False
+        del self._guests[connection]
+        self._settled.add(connection)
+        return True
+
+    def release(self, connection: object) -> None:
+        self._settled.discard(connection)
+        self._guests.pop(connection, None)
+
+    def _warn(self) -> None:
+        now_s = asyncio.get_running_loop().time()
+        if self._warned_s is not None and now_s - self._warned_s < WARNING_EVERY_S:
+            return
+        self._warned_s = now_s
+        logger.warning(
+            "this node has %d connections, and refuses new clients because it needs its other "
+            "file descriptors. Look for a client that leaks connections, "
+            "or raise the limit of open files (ulimit -Hn, LimitNOFILE)",
+            len(self._settled),
+        )
+
+
+def screen(connection: ServerConnection, slots: ConnectionSlots) -> None:
+    """Decide at a guest's first request whether it may stay."""
+    dispatch = connection.dispatcher
+
+    def first_request(context: RequestContext, body: memoryview) -> Response | Awaitable[Response]:
+        client_id = context.client_id or ""
+        is_node = NODE_CLIENT_ID.fullmatch(client_id) is not None
+        if client_id not in TOOL_CLIENT_IDS and not slots.settle(connection, is_node=is_node):
+            raise MalformedFrame("the limit of open files allows no more clients")
+        connection.dispatcher = dispatch
+        return dispatch(context, body)
+
+    connection.dispatcher = first_request

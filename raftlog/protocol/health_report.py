@@ -1,0 +1,41 @@
+"""How a broker tells `raftlog doctor` what keeps it from working: as JSON in a read-only broker config.
+
+It is answered only to a request that names it. Kafka and earlier releases leave unknown names out.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+CONFIG_NAME: Final = "raftlog.health"
+LEADERS_MAX: Final = 50  # With errors of this length, the report fits into a string of the protocol.
+ERROR_CHARACTERS_MAX: Final = 100
+
+
+class HungDisk(msgspec.Struct, frozen=True):
+    """A log directory that hangs, and for how long its oldest operation has waited."""
+
+    directory: str
+    waited_ms: int
+
+
+class HealthReport(msgspec.Struct, frozen=True):
+    """`unreachable_leaders` has the last error of each broker from which this one can't fetch."""
+
+    hung_disk: HungDisk | None = None
+    unreachable_leaders: dict[int, str] = {}
+
+    def format(self) -> str:
+        leaders = sorted(self.unreachable_leaders.items())[:LEADERS_MAX]
+        errors = {node_id: error[:ERROR_CHARACTERS_MAX] for node_id, error in leaders}
+        return msgspec.json.encode(HealthReport(self.hung_disk, errors)).decode()
+
+    @classmethod
+    def parse(cls, text: str) -> HealthReport:
+        """Raises ValueError."""
+        try:
+            return msgspec.json.decode(text, type=cls)
+        except msgspec.DecodeError as error:
+            raise ValueError(str(error)) from None

@@ -1,0 +1,24 @@
+"""Divides the limit of open files of a node's process between its files and its connections."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from raftlog.network.connection_budget import ConnectionBudget
+from raftlog.storage.file_ranges import loans_max
+from raftlog.storage.handles import open_files_max
+from raftlog.storage.spare_descriptors import SPARE
+from raftlog.system import descriptors
+
+# For the metadata log, syncs in threads, the spare descriptors, and connections that the node opens.
+OTHERS_SHARE: Final = 8
+OTHERS_MIN: Final = 64
+CONNECTIONS_MIN: Final = 16
+
+
+def reserve_descriptors() -> ConnectionBudget:
+    """Hold the spare descriptors, and return the budget of the listeners. Raise the limit first."""
+    limit = descriptors.limit()
+    SPARE.hold()
+    reserved = open_files_max() + loans_max() + max(limit // OTHERS_SHARE, OTHERS_MIN)
+    return ConnectionBudget(max(limit - reserved, CONNECTIONS_MIN))

@@ -1,0 +1,72 @@
+"""File descriptors that a node holds back, so that it can open a file when the process has no others.
+
+The limit on connections normally prevents that. But a burst of connections is accepted before the
+first one is refused, and threads need descriptors, too.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import os
+import time
+from collections.abc import Callable
+from typing import Final, TypeVar
+
+SPARE_COUNT: Final = 16
+RETRY_PAUSE_S: Final = 0.01
+RETRIES_MAX: Final = 100  # Without a spare one. Threads may be about to close theirs.
+
+Result = TypeVar("Result")
+
+
+def is_shortage(error: OSError) -> bool:
+    """True if the process or the system has no descriptor left."""
+    return error.errno in (errno.EMFILE, errno.ENFILE)
+
+
+class SpareDescriptors:
+    """Descriptors of the null device. There are none until `hold`. Several threads may use it."""
+
+    def __init__(self) -> None:
+        self._wanted_count = 0
+        self._held: list[int] = []
+
+    def hold(self, count: int = SPARE_COUNT) -> None:
+        """Keep this many from now on."""
+        self._wanted_count = count
+        while len(self._held) > count:
+            self._give_up_one()
+        self.refill()
+
+    def refill(self) -> bool:
+        """Replace those that were used. Return False if descriptors are still short."""
+        while len(self._held) < self._wanted_count:
+            try:
+                self._held.append(os.open(os.devnull, os.O_RDONLY))
+            except OSError as error:
+                return not is_shortage(error)
+        return True
+
+    def call(self, action: Callable[..., Result], *arguments: object) -> Result:
+        """Call something that needs a descriptor, with a spare one if necessary. Raises OSError."""
+        self.refill()
+        retries = 0
+        while True:
+            try:
+                return action(*arguments)
+            except OSError as error:
+                if not is_shortage(error) or retries >= RETRIES_MAX:
+                    raise
+            if not self._give_up_one():
+                retries += 1
+                time.sleep(RETRY_PAUSE_S)
+
+    def _give_up_one(self) -> bool:
+        with contextlib.suppress(IndexError):
+            os.close(self._held.pop())
+            return True
+        return False
+
+
+SPARE: Final = SpareDescriptors()  # For all files of this process.

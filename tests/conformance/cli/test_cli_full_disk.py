@@ -1,0 +1,138 @@
+"""`raftlog disk free`, which `doctor DIR` names, lets a node start again whose disk is full."""
+
+from __future__ import annotations
+
+import json
+import shlex
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from raftlog.admin.queries.records import PartitionClient
+from raftlog.client.brokers import Brokers
+from raftlog.client.session import Session
+from raftlog.datadir import full_disk
+from raftlog.doctor import diagnosis
+from raftlog.doctor import directory as doctor_directory
+from raftlog.ids import TopicPartition
+from raftlog.protocol.batches import Compression, Record
+from raftlog.testing import Cluster
+from tests.in_process import run_here
+from tests.json_fields import check_fields
+
+MIB = 1 << 20
+RECORDS = 5  # Each fills a segment.
+CONFIG = {"segment.bytes": MIB, "retention.ms": -1}
+
+
+def write(cluster: Cluster, count: int) -> None:
+    with Brokers(Session(cluster.bootstrap_servers, timeout_s=60)) as brokers:
+        for _ in range(count):
+            PartitionClient(brokers, TopicPartition("orders", 0)).write([Record(0, 1, b"key", bytes(600_000), ())], Compression.NONE)
+
+
+def offsets(cluster: Cluster) -> list[int]:
+    return [record.offset for record in cluster.records("orders")]
+
+
+def log_directory(cluster: Cluster, node_id: int) -> Path:
+    return Path(cluster.node(node_id).settings.log_dirs[0])
+
+
+def sizes(directory: Path) -> dict[Path, int]:
+    return {path: path.stat().st_size for path in directory.rglob("*") if path.is_file()}
+
+
+@pytest.fixture
+def cluster(tmp_path: Path) -> Iterator[Cluster]:
+    with Cluster(1, directory=str(tmp_path)) as cluster:
+        cluster.create_topic("orders", config=CONFIG)
+        write(cluster, RECORDS)
+        yield cluster
+
+
+@pytest.mark.parametrize(
+    ("size", "kept", "is_clean"),
+    [("1MiB", [2, 3, 4], True), ("1MiB", [2, 3, 4], False), ("1GiB", [], False)],
+)
+def test_the_advice_shows_what_it_deletes_and_the_node_starts(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, size: str, kept: list[int], is_clean: bool
+) -> None:
+    directory = log_directory(cluster, 1)
+    if is_clean:
+        cluster.stop(1)
+    else:
+        cluster.kill(1)
+    monkeypatch.setattr(doctor_directory, "space_of", lambda _path: (100 * MIB, 0))
+    (finding,) = [each for each in diagnosis.diagnose_directory(directory) if each.check == "disk-space"]
+    command = [*shlex.split(finding.fixes[0].command)[1:], "--size", size]
+
+    before = sizes(directory)
+    shown, _ = run_here(*command)
+    assert "orders-0" in shown and "nothing was changed" in shown
+    assert sizes(directory) == before
+    deleted = json.loads(run_here(*command, "--execute", "--json")[0])
+    check_fields("disk free", deleted)
+    assert (deleted["start_offset"], deleted["end_offset"]) == (0, RECORDS - len(kept))
+    assert sum(before.values()) - sum(sizes(directory).values()) >= deleted["size_bytes"]
+
+    cluster.restart(1)
+    assert offsets(cluster) == kept
+    write(cluster, 1)
+    assert offsets(cluster) == [*kept, RECORDS]
+
+
+def test_an_interrupted_run_leaves_a_log_that_opens(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    directory = log_directory(cluster, 1)
+    cluster.stop(1)
+    remove = full_disk.OsFiles.remove
+
+    def interrupted(self: full_disk.OsFiles, path: str) -> None:
+        if path.endswith("02.log"):
+            raise OSError("interrupted")
+        remove(self, path)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(full_disk.OsFiles, "remove", interrupted)
+        run_here("disk", "free", str(directory), "orders", "--size", "1GiB", "--execute", status=1)
+    cluster.restart(1)
+    assert offsets(cluster) == [2, 3, 4]
+
+
+def test_what_is_refused(cluster: Cluster) -> None:
+    cluster.create_topic("table", config={"cleanup.policy": "compact"})
+    directory = log_directory(cluster, 1)
+
+    def refusal(*arguments: object) -> str:
+        return run_here("disk", "free", *map(str, arguments), "--execute", status=2)[1]
+
+    assert "a node is using" in refusal(directory, "orders")
+    cluster.stop(1)
+    before = sizes(directory)
+    assert "is compacted" in refusal(directory, "orders", "table")
+    assert "internal topic" in refusal(directory, "__consumer_offsets")
+    assert "no partition of the topic" in refusal(directory, "order")
+    assert "not a log directory" in refusal(directory / "orders-0", "orders")
+    assert "--size" in refusal(directory, "orders", "--size", "much")
+    assert sizes(directory) == before
+
+
+def test_a_replica_keeps_what_it_does_not_know_to_be_committed(tmp_path: Path) -> None:
+    with Cluster(
+        3,
+        directory=str(tmp_path),
+        settings={"replica.high.watermark.checkpoint.interval.ms": 3_600_000},
+    ) as cluster:
+        cluster.create_topic("orders", replicas=3, config=CONFIG)
+        write(cluster, 2)
+        leader = cluster.leader_of("orders")
+        directory = log_directory(cluster, leader)
+        cluster.call(cluster.node(leader).broker.replicas.checkpoint_high_watermarks())
+        write(cluster, 2)
+        cluster.kill(leader)
+        deleted = json.loads(run_here("disk", "free", str(directory), "orders", "--size", "1GiB", "--execute", "--json")[0])
+        assert deleted["end_offset"] == 2
+        cluster.restart(leader)
+        cluster.wait_until(lambda: len(cluster.in_sync_replicas("orders")) == 3)
+        assert offsets(cluster)[-2:] == [2, 3]

@@ -1,0 +1,46 @@
+"""Hung and slow disks, starved machines and floods of connections, in a whole cluster under the virtual clock."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.simulation.cluster.mutants import MUTANTS, hunt
+from tests.simulation.cluster.overload_runs import (
+    CutOffLeaderRun,
+    FloodedRun,
+    HungDiskRun,
+    OverloadRun,
+    SlowDiskRun,
+    StarvedRun,
+)
+
+pytestmark = pytest.mark.usefixtures("quiet")
+
+# Each planted bug, and the check that must catch it.
+CAUGHT_BY = {
+    "hung-disk-ignored": "hung disk stays in sync",
+    "hung-disk-fetches": "hung disk is back in sync",
+    "only-replica-resigns": "only replica resigned",
+    "resigned-follower-remembered": "hung disk is back in sync",
+    "hung-for-ever": "no recovery",
+    "disk-not-probed": "slow disk taken for hung",
+    "pause-counts-as-hang": "pause taken for a hung disk",
+    "silence-not-learned": "fenced again",
+    "late-reconnect-not-learned": "fenced again",
+    "patient-with-all": "slow failover",
+    "connections-unlimited": "too many connections",
+    "nodes-refused-like-clients": "node locked out",
+}
+
+
+@pytest.mark.parametrize("seed", [1, pytest.param(2, marks=pytest.mark.long)], ids=["default", "durable"])
+@pytest.mark.parametrize("run", [HungDiskRun, SlowDiskRun, StarvedRun, CutOffLeaderRun, FloodedRun])
+def test_the_cluster_copes(run: type[OverloadRun], seed: int) -> None:
+    assert not run.of_seed(seed).problems
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("name", CAUGHT_BY)
+def test_a_planted_bug_is_caught(name: str) -> None:
+    caught = hunt(MUTANTS[name], seeds_max=1)
+    assert caught is not None and CAUGHT_BY[name] in caught.checkers
