@@ -55,7 +55,7 @@ def check_space(facts: Facts) -> Iterator[Finding]:
             f"{what} has {size_text(free)} of {size_text(total)} free{when}",
             "A broker can't write when its disk is full, and other brokers must take over its partitions.",
             (
-                *(fixes_while_stopped(facts, disk, topic) if is_full else ()),
+                *(fixes_while_stopped(facts, disk, topic) if is_low else ()),
                 Fix(shell_command("raftlog", "cluster", "log-dirs", "--broker", nodes[0], "--replicas"), "shows what takes the space"),
                 *_shrinking(topic, is_tiered=facts.is_tiered(topic)),
             ),

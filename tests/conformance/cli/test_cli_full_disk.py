@@ -64,7 +64,7 @@ def test_the_advice_shows_what_it_deletes_and_the_node_starts(
         cluster.stop(1)
     else:
         cluster.kill(1)
-    monkeypatch.setattr(doctor_directory, "space_of", lambda _path: (100 * MIB, 0))
+    monkeypatch.setattr(doctor_directory, "space_of", lambda _path: (100 * MIB, 3 * MIB))  # The failed write was undone.
     (finding,) = [each for each in diagnosis.diagnose_directory(directory) if each.check == "disk-space"]
     command = [*shlex.split(finding.fixes[0].command)[1:], "--size", size]
 

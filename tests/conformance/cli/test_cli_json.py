@@ -156,7 +156,12 @@ def test_the_keys_of_json_output(cli: CommandLine, tmp_path: Path) -> None:
             assert {frozenset(item) for item in items} <= {frozenset(keys)}, name
             found |= {field for item in items for field in fields(item, name)}
     assert compare(CONTRACT, found)[0] == set()
-    assert {field.partition(".")[0] for field in FIELDS.read_text(encoding="utf-8").splitlines()} <= CONTRACT.keys() | {"doctor", "down", "restore"}
+    assert {field.partition(".")[0] for field in FIELDS.read_text(encoding="utf-8").splitlines()} <= CONTRACT.keys() | {
+        "disk free",
+        "doctor",
+        "down",
+        "restore",
+    }
 
 
 def test_failures_print_only_json_on_standard_output(cli: CommandLine) -> None:
