@@ -99,6 +99,7 @@ ELSEWHERE = {
     "quorum recover": "needs a lost quorum: test_cli_recovery.py",
     "certificates issue": "needs the files of a secure node: test_own_certificate.py",
     "disk accept": "needs a lost disk: test_lost_disks.py",
+    "disk free": "needs a stopped node: test_cli_full_disk.py",
     "log dump": "reads files, and its lines differ by what is in them: test_dump.py",
     "restore": "needs an archive: archive/test_restore.py",
     **dict.fromkeys(("log restore", "log discard"), "need records that were set aside: test_cli_restore.py"),
@@ -155,7 +156,12 @@ def test_the_keys_of_json_output(cli: CommandLine, tmp_path: Path) -> None:
             assert {frozenset(item) for item in items} <= {frozenset(keys)}, name
             found |= {field for item in items for field in fields(item, name)}
     assert compare(CONTRACT, found)[0] == set()
-    assert {field.partition(".")[0] for field in FIELDS.read_text(encoding="utf-8").splitlines()} <= CONTRACT.keys() | {"doctor", "down", "restore"}
+    assert {field.partition(".")[0] for field in FIELDS.read_text(encoding="utf-8").splitlines()} <= CONTRACT.keys() | {
+        "disk free",
+        "doctor",
+        "down",
+        "restore",
+    }
 
 
 def test_failures_print_only_json_on_standard_output(cli: CommandLine) -> None:
