@@ -24,7 +24,7 @@ The map of this tree. Imports go downward only. Modules marked PURE decide witho
 
   The node, and the ground for both.
     server/       a node put together: node.py (start to stop), apis/ (one family of APIs per file), dispatch/ (how requests reach them)
-    broker/       what a broker does: replication/ (the partitions it hosts), transactions/ (between brokers),
+    broker/       what a broker does: replication/ (the partitions it hosts), repair/ (their damage), transactions/ (between brokers),
                   coordinators/ (groups, transactions), sharing/ (records for share groups), cluster/ (registration, metadata)
     controller/   the controller: controller.py (the state machine of the quorum), decisions.py (from a decision to its commit)
     quorum/       consensus on the metadata log: quorum.py (its interface), voter.py, engine/ (Raft), disk/ (the journal)

@@ -104,6 +104,9 @@ class ApiKey(enum.IntEnum):
     UNREGISTER_CONTROLLER = 94
     RAFTLOG_RAFT = 32001  # Private. After this request, a connection between controllers carries Raft messages.
     RAFTLOG_REPORT_LOG_ENDS = 32002  # Private: see protocol/log_ends.py.
+    RAFTLOG_READ_REPLICA = 32003  # Private, like the next two: see protocol/repair_requests.py.
+    RAFTLOG_HAND_OVER = 32004
+    RAFTLOG_SCRUB = 32005
 
 
 class Code(enum.IntEnum):

@@ -128,6 +128,9 @@ class File(Protocol):
     async def read_at_cold(self, offset: int, size_bytes: int) -> bytes:
         """As `read_at`, off the event loop."""
 
+    async def read_at_uncached(self, offset: int, size_bytes: int) -> Buffer:
+        """As `read_at_cold`, but read the disk itself and leave the page cache as it is, where the system allows that."""
+
     def can_lend(self) -> bool:
         """Return False if the system can't tell for this file whether a read would wait for the disk. Then `lend` must not be called."""
 

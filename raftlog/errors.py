@@ -185,6 +185,18 @@ class ShareSessionLimitReached(ApiError): ...
 # fmt: on
 
 
+class RecordsDamaged(CorruptMessage):
+    """This replica's copy of some records is damaged. The client retries, and gets them after the repair."""
+
+    code = ErrorCode.kafka_storage_error
+
+
+class RecordsLost(RecordsDamaged):
+    """No replica has an intact copy of some records."""
+
+    code = ErrorCode.corrupt_message
+
+
 class DuplicateVoter(ApiError): ...
 
 

@@ -243,6 +243,10 @@ class Settings(ArchiveSettings):
         one_of=("compact", "delete"),
     )
     log_retention_check_interval_ms: Long = setting(300000, "The time between two searches for segments to delete.", minimum=1)
+    log_scrub_interval_ms: Long = setting(
+        604800000, "A broker reads and checks all its files this long after it last did. 0 turns regular scrubs off.", CLUSTER_WIDE, minimum=0
+    )
+    log_scrub_bytes_per_second: Long = setting(8388608, "The rate at which a regular scrub reads.", CLUSTER_WIDE, minimum=1024)
     log_cleaner_enable: bool = setting(True, "Compact the logs with the cleanup policy compact. Otherwise they only grow.")
     log_cleaner_backoff_ms: Long = setting(15000, "The cleaner waits for this long if there is nothing to compact.", CLUSTER_WIDE, minimum=0)
     log_cleaner_dedupe_buffer_size: Long = setting(

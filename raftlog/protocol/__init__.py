@@ -7,6 +7,7 @@ produce.py, fetch.py, replica_fetch.py    the same for the two busiest APIs, by 
 batches.py        record batches. partial_batches.py, compression.py and checksum.py do the rest for them
 control_records.py, consumer_protocol.py, principals.py    smaller formats
 aside_report.py, archive_report.py, health_report.py    what a broker tells `raftlog doctor`
+repair_requests.py, scrub_report.py   our own requests that check and repair replicas; what a broker has found
 log_ends.py       how the logs of replicas compare, and our own request that reports them
 declarations.py   how to declare a record type of an internal topic
 structures.py, primitives.py    what all of these are made of

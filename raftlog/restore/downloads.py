@@ -17,7 +17,7 @@ from raftlog.ids import Offset
 from raftlog.protocol.batches import iterate_batches, verify
 from raftlog.restore.segments import Lineage
 from raftlog.storage.archived_copies import read_batches
-from raftlog.storage.loading import end_marker
+from raftlog.storage.markers import end_marker
 
 AGES_MAX: Final = 256  # The offsets of a copy are divided into this many ranges.
 

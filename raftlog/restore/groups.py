@@ -30,7 +30,7 @@ from raftlog.protocol.batches import BatchHeader, Record, encode_batch, iterate_
 from raftlog.protocol.control_records import encode_end_marker
 from raftlog.restore.transactions import Rewind
 from raftlog.slices import at_once
-from raftlog.storage.loading import end_marker
+from raftlog.storage.markers import end_marker
 
 BATCH_BYTES: Final = 64 * 1024  # A batch is closed at this size.
 

@@ -21,6 +21,7 @@ from raftlog.broker.coordinators.share_offsets import ShareOffsets
 from raftlog.broker.coordinators.share_state_client import ShareStateClient
 from raftlog.broker.coordinators.share_states import ShareCoordinators
 from raftlog.broker.coordinators.transactions import TransactionCoordinators
+from raftlog.broker.repair.service import RepairService
 from raftlog.broker.replication.replicas import ReplicaManager
 from raftlog.broker.sharing.config import ShareConfigs
 from raftlog.broker.sharing.dead_letters import DeadLetterWriter
@@ -35,6 +36,7 @@ from raftlog.core.metadata.features import (
     CASELESS_FEATURE,
     LOG_REPORTS_FEATURE,
     MACHINE_FEATURE_PREFIX,
+    REPAIR_FEATURE,
     RESIGNS_FEATURE,
     TIERS_NEW_TOPICS_FEATURE,
     TRANSACTION_VERSION,
@@ -59,6 +61,7 @@ from raftlog.server.apis.metadata import ClusterHandlers
 from raftlog.server.apis.offsets import OffsetHandlers
 from raftlog.server.apis.produce import ProduceHandler
 from raftlog.server.apis.produce_repeated import RepeatedProduce
+from raftlog.server.apis.repair import UNADVERTISED, RepairHandlers
 from raftlog.server.apis.share_consumers import ShareConsumerHandlers
 from raftlog.server.apis.share_groups import ShareGroupHandlers
 from raftlog.server.apis.share_states import ShareStateHandlers
@@ -121,6 +124,7 @@ class BrokerRole:
         self._lifecycle_channel = ControllerChannel(settings, environment, client_id=f"raftlog-lifecycle-{node_id}", controllers=controllers)
         self.lifecycle: BrokerLifecycle | None = None
         self.replicas = ReplicaManager(environment, settings, logs, self.channel, node_id, on_disk_failure=on_fatal)
+        self.repairs = RepairService(environment, lambda: dynamic.current, logs=logs, replicas=self.replicas, controller=self.channel)
         self.auto_topics = AutoTopics(settings, metadata=metadata, channel=self.channel, clock=environment.clock)
         self._internal_replicas = InternalReplicas(settings, metadata=metadata, channel=self.channel, clock=environment.clock)
         self.share_coordinators = ShareCoordinators(environment, settings, replicas=self.replicas, metadata=metadata, auto_topics=self.auto_topics)
@@ -242,6 +246,7 @@ class BrokerRole:
                 metadata=metadata,
                 set_aside=self.replicas.aside.report,
                 health=self.replicas.health,
+                scrub=self.repairs.report,
                 archive=self._archive_report if self.tiering else None,
             ),
             ConsumerGroupHandlers(settings, coordinators=self.coordinators, metadata=metadata, access=access),
@@ -252,6 +257,7 @@ class BrokerRole:
             OffsetHandlers(self.coordinators, metadata=metadata, replicas=self.replicas, verifier=self.verifier),
             self._produce,
             ProducerIdHandlers(self._producer_ids, self.transactions),
+            RepairHandlers(self.replicas, self.repairs),
             ShareConsumerHandlers(settings, self.share_groups, replicas=self.replicas, metadata=metadata, quotas=quotas, access=access),
             ShareGroupHandlers(self.coordinators, share_offsets, metadata),
             ShareStateHandlers(self.share_coordinators),
@@ -275,7 +281,10 @@ class BrokerRole:
             controllers=self._controllers,
             is_open=False,
             identity=(self._cluster_id, settings.node_id),
-            limits=lambda: {**forwarding.limits(self._lifecycle_channel.versions), **dict.fromkeys(self.telemetry.hidden(), NO_VERSION)},
+            limits=lambda: {
+                **forwarding.limits(self._lifecycle_channel.versions),
+                **dict.fromkeys((*self.telemetry.hidden(), *UNADVERTISED), NO_VERSION),
+            },
         )
 
     async def open(self) -> None:
@@ -307,7 +316,7 @@ class BrokerRole:
         self._dynamic.subscribe(self.lifecycle.reconfigure)
 
     def _features(self) -> Mapping[str, tuple[int, int]]:
-        names = [LOG_REPORTS_FEATURE, RESIGNS_FEATURE]
+        names = [LOG_REPORTS_FEATURE, RESIGNS_FEATURE, REPAIR_FEATURE]
         if any(directory.ignores_case for directory in self._logs.directories):
             names.append(CASELESS_FEATURE)
         if self.tiering is not None:
@@ -334,12 +343,13 @@ class BrokerRole:
         lifecycle.start()
         await lifecycle.wait_until_registered(waits_for_quorum=waits_for_quorum)
         await self.metadata.wait_for(self._shows_registration, timeout_ms=METADATA_TIMEOUT_MS)
-        await self.replicas.missing.take_stock(self.metadata.image, self._settings, self.replicas.aside)
+        await self.replicas.missing.take_stock(self.metadata.image, self._settings)
         await self.replicas.aside.check_futures(self.metadata.image)
         self.replicas.apply_metadata(self.metadata.image, None)  # This image may be newer than the one it waited for.
         self.metadata.subscribe(self.replicas.apply_metadata)
         await self.replicas.wait_until_created()
         self.replicas.start()
+        self.repairs.start()
         self.transactions.runtime.share_load_order(self.coordinators)
         self.share_coordinators.runtime.share_load_order(self.coordinators)
         self.coordinators.start()
@@ -385,6 +395,7 @@ class BrokerRole:
             ("connections to share coordinators", self.share_states.close),
             ("transaction markers", self._marker_requests.close),
             ("questions about transactions", self._verifications.close),
+            ("repairs", self.repairs.close),
             ("replicas", self.replicas.close),
         ]
         if self.lifecycle is not None:

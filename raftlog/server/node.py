@@ -213,6 +213,7 @@ class Node:
         self._stopping = True
         if self.broker is not None:
             self.broker.replicas.abandon()  # First, because the disk may be out of reach already.
+            self.broker.repairs.abandon()
         await self._close_parts(Closing(timeout_ms=PARTS_CLOSE_TIMEOUT_MS, quietly=True))
         if self.logs is not None:
             self.logs.abandon()

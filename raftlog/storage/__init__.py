@@ -13,6 +13,11 @@ tiered.py, extracts.py  a log whose first records are only in the archive; a ran
 archived_cluster.py     reads an archive's owner, states and deleted topics; takes it over
 archived_copies.py      reads an archive's copies of partitions, and the brokers' progress
 stores/                 the buckets and directories of the archive
+log_checks.py           checks what was read, and closes damaged segments to readers
+rebuilding.py, repairs.py   build derived files again; replace damaged segments
+damage/                 inspects a segment, and saves its intact batches
+segment_checksums.py, checked_json.py   what the batches of a segment can't prove; our own small files with a checksum
+markers.py, room.py     the end markers of transactions; whether a disk has room for a copy
 segments.py, segment.py, indexes.py     the segments of a log; one segment; its indexes
 segment_files.py, segment_checks.py     the base classes of a segment: its files and state; its checks of indexes and flush marks
 index_checks.py         compares the index entries that are used with their batches

@@ -11,7 +11,7 @@ from raftlog.core.log.newcomers import Newcomers
 from raftlog.core.log.producers import AppendedBatch
 from raftlog.core.log.transactions import Verification
 from raftlog.environment import Buffer
-from raftlog.errors import CorruptMessage, InvalidRecord, KafkaStorageError, RecordListTooLarge, StorageError
+from raftlog.errors import CorruptMessage, InvalidRecord, KafkaStorageError, RaftlogError, RecordListTooLarge, StorageError
 from raftlog.ids import NO_TIMESTAMP, LeaderEpoch, Offset
 from raftlog.protocol.batches import (
     CONTROL,
@@ -30,9 +30,10 @@ from raftlog.protocol.batches import (
     verify,
 )
 from raftlog.storage.indexes import RELATIVE_OFFSET_MAX
-from raftlog.storage.loading import end_marker
 from raftlog.storage.log_state import LogState
+from raftlog.storage.markers import end_marker
 from raftlog.storage.segment import Segment
+from raftlog.storage.segments import OFFSET_MAX
 
 
 class AppendOrigin(enum.IntEnum):
@@ -40,6 +41,10 @@ class AppendOrigin(enum.IntEnum):
 
     CLIENT = 0  # Everything.
     COORDINATOR = 1  # No sequences; control batches are allowed.
+
+
+class UnverifiedBatch(RaftlogError):
+    """A leader has sent a batch that may be damaged where the CRC does not reach. The leader has to check it."""
 
 
 class Appended(NamedTuple):
@@ -154,8 +159,11 @@ class LogAppends(LogState):
         time_ms = duplicate.max_timestamp_ms if stamps else NO_TIMESTAMP
         return Appended(duplicate.first_offset, duplicate.last_offset, time_ms, 0, self.earliest_offset, duplicate=True)
 
-    def append_as_follower(self, records: Buffer) -> None:
+    def append_as_follower(self, records: Buffer, *, verified_offset: Offset = OFFSET_MAX, leader_epoch: LeaderEpoch = -1) -> None:
         """Append a leader's batches as they are, without a cut batch at the end.
+
+        The CRC does not cover a batch's offset and epoch. So beyond `verified_offset`, each batch must continue the one before it, or
+        begin `leader_epoch`. The batches before one that does not are appended, and then UnverifiedBatch is raised.
 
         If they fill several segments and a later one fails, the earlier ones stay. Raises KafkaStorageError, and
         CorruptMessage for a wrong CRC or an offset that the log already has.
@@ -163,7 +171,8 @@ class LogAppends(LogState):
         view = memoryview(records)
         end = len(view)
         position = group_start = 0
-        next_offset, epoch = self.log_end_offset, -1
+        next_offset, epoch = self.log_end_offset, self.epochs.latest_epoch
+        is_verified = True
         group: list[_Placed] = []
         understated: list[BatchHeader] = []
         now_ms = self._clock.wall_ms()
@@ -172,6 +181,10 @@ class LogAppends(LogState):
             base_offset, size_bytes = header[0], header[1] + PREFIX_BYTES
             if base_offset < next_offset:
                 raise CorruptMessage(f"{self.topic_partition}: the leader sent offset {base_offset} where {next_offset} is next")
+            if base_offset != next_offset or (header[2] != epoch and header[2] != leader_epoch):
+                is_verified = base_offset + header[6] < verified_offset
+                if not is_verified:
+                    break
             next_offset = base_offset + header[6] + 1
             if group and (
                 header.leader_epoch != epoch
@@ -189,6 +202,10 @@ class LogAppends(LogState):
             self._append((view[group_start:position],), group, position - group_start, epoch, now_ms)
         for header in understated:
             self.segments.holding(header.base_offset).note_times(header)
+        if not is_verified:
+            raise UnverifiedBatch(f"the batch after offset {next_offset - 1} of {self.topic_partition} has a gap before it, or another epoch")
+        if end and not position:  # A leader sends at least one whole batch, so its length is wrong.
+            raise UnverifiedBatch(f"the batch at offset {next_offset} of {self.topic_partition} is cut off")
 
     def _append(self, buffers: Sequence[Buffer], placed: Sequence[_Placed], size_bytes: int, leader_epoch: LeaderEpoch, now_ms: int) -> None:
         """Write checked batches of one leader epoch at the end, all or none."""

@@ -24,6 +24,7 @@ from raftlog.protocol.batches import iterate_headers, parse_header
 from raftlog.storage import checkpoints, held
 from raftlog.storage.directory_names import DELETED_SUFFIX, FILE_NAME_CHARACTERS_MAX, STRAY_SUFFIX
 from raftlog.storage.log import Log
+from raftlog.storage.room import SPARE_BYTES
 from raftlog.storage.segment_files import LOG_SUFFIX, file_name
 
 VERSION: Final = 1
@@ -33,7 +34,6 @@ RESTORED: Final = "restored.json"
 COPY_BYTES: Final = 256 * 1024  # Copied in one turn of the event loop. The headers of the smallest batches take 3 ms.
 SEGMENT_BYTES_MAX: Final = 1 << 30
 SEGMENT_OFFSETS_MAX: Final = 2**31 - 1  # Kafka's indexes count from the start of a segment, in 32 bits.
-SPARE_BYTES: Final = 16 * 1024 * 1024  # Left free by a copy: a full disk would take the other partitions offline.
 UNKNOWN_REASON: Final = "the node stopped before it had noted the reason"
 DAMAGED_REASON: Final = f"the reason is not known, as {DESCRIPTION} is damaged"
 _NAME: Final = re.compile(rf"{re.escape(PREFIX)}([a-zA-Z0-9._-]+)-(\d+)\.[0-9a-f]{{32}}{STRAY_SUFFIX}")

@@ -7,14 +7,16 @@ from __future__ import annotations
 
 import asyncio
 import json
+import logging
 import uuid
-from collections.abc import Callable, Container, Mapping
+from collections.abc import Callable, Container, Iterable, Mapping
 from typing import Final, NamedTuple, TypeVar
 
-from raftlog.core.log.checkpoint_text import format_lines, parse_checkpoint
+from raftlog.core.log.checkpoint_text import format_checkpoint, format_lines, parse_checkpoint, with_checksum
+from raftlog.core.log.epochs import EpochCache
 from raftlog.environment import Buffer, Files
 from raftlog.errors import StorageError
-from raftlog.ids import NO_BROKER_EPOCH, NO_UUID, BrokerEpoch, NodeId, Offset, TopicId, TopicPartition, format_uuid, parse_uuid
+from raftlog.ids import NO_BROKER_EPOCH, NO_UUID, BrokerEpoch, LeaderEpoch, NodeId, Offset, TopicId, TopicPartition, format_uuid, parse_uuid
 from raftlog.text.properties import parse_properties
 
 RECOVERY_POINTS: Final = "recovery-point-offset-checkpoint"
@@ -22,6 +24,7 @@ HIGH_WATERMARKS: Final = "replication-offset-checkpoint"
 LOG_STARTS: Final = "log-start-offset-checkpoint"
 CLEANED_OFFSETS: Final = "cleaner-offset-checkpoint"
 SEGMENT_COUNTS: Final = "raftlog-segments-checkpoint"  # Ours, in the same format: see segment_counts.py.
+TOPIC_IDS: Final = "raftlog-topic-ids-checkpoint"  # Ours, too: a copy of each partition.metadata, as a number.
 LEADER_EPOCHS: Final = "leader-epoch-checkpoint"
 PARTITION_METADATA: Final = "partition.metadata"
 META_PROPERTIES: Final = "meta.properties"
@@ -31,6 +34,15 @@ LOCK: Final = ".lock"
 LOGS_WITHOUT_PAUSE_MAX: Final = 500
 
 Content = TypeVar("Content")
+
+logger = logging.getLogger(__name__)
+
+
+class RebuiltFile(NamedTuple):
+    """A file that was damaged, and that was built again from the others."""
+
+    path: str
+    reason: str
 
 
 def read(files: Files, path: str, parse: Callable[[str], Content]) -> Content:
@@ -71,7 +83,17 @@ async def pause_if_many(log_count: int) -> None:
 
 
 def format_offsets(offsets: Mapping[TopicPartition, Offset]) -> bytes:
-    return format_lines([f"{name[0]} {name[1]} {offsets[name]}" for name in sorted(offsets)]).encode()  # 9,000 logs: 4 ms.
+    lines = [f"{name[0]} {name[1]} {offsets[name]}" for name in sorted(offsets)]  # 9,000 logs: 4 ms.
+    return with_checksum(format_lines(lines)).encode()
+
+
+def format_epochs(entries: Iterable[tuple[LeaderEpoch, Offset]]) -> bytes:
+    return with_checksum(format_checkpoint(entries)).encode()
+
+
+def read_epochs(files: Files, path: str) -> EpochCache:
+    """Return the content of a leader-epoch-checkpoint, which is empty if there is none. Raises StorageError."""
+    return read(files, path, EpochCache.from_text) if files.exists(path) else EpochCache()
 
 
 def parse_offsets(text: str) -> dict[TopicPartition, Offset]:
@@ -86,13 +108,44 @@ class OffsetCheckpoints:
         self._directory = directory
         self._written: dict[str, dict[TopicPartition, Offset]] = {}  # The content of each file.
         self.frozen: dict[TopicPartition, dict[str, Offset]] = {}  # See `freeze`. Remove a log from here to end that.
+        self.rebuilt: list[RebuiltFile] = []  # The repair reports them, and empties the list.
         self._writing = asyncio.Lock()  # If one file is written twice, the later write must win.
 
     def read(self, name: str) -> Mapping[TopicPartition, Offset]:
-        """Return the content of a file, empty if it does not exist. Raises StorageError."""
+        """Return the content of a file. It is empty if the file does not exist or is damaged. Raises StorageError.
+
+        A node can start without each of these files, and then writes them again from its logs.
+        """
         path = f"{self._directory}/{name}"
-        self._written[name] = read(self._files, path, parse_offsets) if self._files.exists(path) else {}
+        if not self._files.exists(path):
+            self._written[name] = {}
+            return {}
+        try:
+            self._written[name] = read(self._files, path, parse_offsets)
+        except StorageError as error:
+            logger.warning("a damaged checkpoint is written again: %s", error)
+            self.rebuilt.append(RebuiltFile(path, "it can't be read, or differs from its checksum"))
+            return {}
         return self._written[name]
+
+    async def restore(self) -> None:
+        """Write the files again that do not have what was last written to them. Raises StorageError."""
+        for name in list(self._written):
+            async with self._writing:
+                path = f"{self._directory}/{name}"
+                await pause_if_many(len(self._written.get(name, ())))
+                if name not in self._written or self._has(path, self._written[name]):
+                    continue
+                self.rebuilt.append(RebuiltFile(path, "it differs from what this node has written"))
+                await self._replace(name, self._written[name])
+
+    def _has(self, path: str, offsets: Mapping[TopicPartition, Offset]) -> bool:
+        if not self._files.exists(path):
+            return not offsets
+        try:
+            return self._files.read(path) == format_offsets(offsets) or read(self._files, path, parse_offsets) == offsets
+        except StorageError:
+            return False
 
     def freeze(self, log: TopicPartition) -> None:
         """Keep the offsets that the files have for a log, whatever is written later. A start then finds it as after a crash at this moment."""
@@ -103,18 +156,20 @@ class OffsetCheckpoints:
         async with self._writing:
             if self.frozen:
                 offsets = {**offsets, **{log: kept[name] for log, kept in self.frozen.items() if name in kept}}
-            if self._written.get(name) == offsets:
-                return
-            path = f"{self._directory}/{name}"
-            written = self._written[name] = dict(offsets)  # At once: `forget` must know what may be on disk.
-            try:
-                await pause_if_many(len(written))  # For `forget`, this is the same as a thread that begins late.
-                await self._files.replace_later(path, format_offsets(written))
-                if written is not self._written[name]:  # `forget` has removed a log, and the thread may have put it back.
-                    await self._files.replace_later(path, format_offsets(self._written[name]))
-            except BaseException:
-                del self._written[name]
-                raise
+            if self._written.get(name) != offsets:
+                await self._replace(name, offsets)
+
+    async def _replace(self, name: str, offsets: Mapping[TopicPartition, Offset]) -> None:
+        path = f"{self._directory}/{name}"
+        written = self._written[name] = dict(offsets)  # At once: `forget` must know what may be on disk.
+        try:
+            await pause_if_many(len(written))  # For `forget`, this is the same as a thread that begins late.
+            await self._files.replace_later(path, format_offsets(written))
+            if written is not self._written[name]:  # `forget` has removed a log, and the thread may have put it back.
+                await self._files.replace_later(path, format_offsets(self._written[name]))
+        except BaseException:
+            del self._written[name]
+            raise
 
     def forget(self, topic_partition: TopicPartition, *, known: Container[TopicPartition]) -> None:
         """Remove a deleted log, and all others that are not `known` or frozen, from the files that name it. Blocks. Raises StorageError.

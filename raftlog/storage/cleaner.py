@@ -14,9 +14,9 @@ from typing import Final
 from raftlog.background import lasting
 from raftlog.config.node import Settings
 from raftlog.environment import Environment
-from raftlog.errors import KafkaStorageError, StorageError
+from raftlog.errors import KafkaStorageError, RecordsDamaged, StorageError
 from raftlog.ids import Offset, TopicPartition
-from raftlog.storage.cleaning import Abandoned, LogCleaning, LogToClean, Uncleanable, assess
+from raftlog.storage.cleaning import Abandoned, LogCleaning, LogToClean, assess
 from raftlog.storage.log import Log
 from raftlog.storage.manager import LogManager
 
@@ -53,6 +53,11 @@ class LogCleaner:
         self._task: asyncio.Task[None] | None = None
         self._spent_s = 0.0  # From this loop time on, the traffic so far is within the allowed rate.
 
+    @property
+    def uncleanable_count(self) -> int:
+        """The number of logs that are not compacted any more, because of an unexpected error."""
+        return len(self._uncleanable)
+
     def start(self) -> None:
         if self._settings.log_cleaner_enable:
             self._task = asyncio.get_running_loop().create_task(lasting(self._run, "the log cleaner"))
@@ -85,11 +90,11 @@ class LogCleaner:
         self.current = log
         try:
             await self._clean(name, log, dirt)
+        except RecordsDamaged:
+            return False  # The repair comes first.
         except Abandoned:
             logger.debug("%s: the log was truncated while it was compacted", log.directory)
             return False
-        except Uncleanable as error:
-            self._give_up(log, str(error))
         except (StorageError, KafkaStorageError) as error:
             self._logs.log_failed(log, error)
             return False
@@ -112,7 +117,7 @@ class LogCleaner:
         for count, (name, log) in enumerate(list(self._logs.logs.items())):
             if count % LOGS_PER_SLICE == 0:
                 await asyncio.sleep(0)
-            if not log.config.compacts or log.is_copied or log in self._uncleanable or self._logs.get(name) is not log:
+            if not log.config.compacts or log.is_copied or log.damage or log in self._uncleanable or self._logs.get(name) is not log:
                 continue
             try:
                 dirt = await self._assess(name, log)

@@ -16,7 +16,6 @@ from msgspec import Struct
 
 from raftlog.core.log.compaction import Joining, KeyOffsets, Survival
 from raftlog.environment import Buffer, Clock, Files
-from raftlog.errors import RaftlogError
 from raftlog.ids import Offset
 from raftlog.protocol.batches import HEADER_BYTES, BatchHeader, parse_header
 from raftlog.slices import at_once, in_slices
@@ -24,6 +23,7 @@ from raftlog.storage.indexes import RELATIVE_OFFSET_MAX, TIME_ENTRY_BYTES
 from raftlog.storage.log import Log
 from raftlog.storage.scanning import Found, Scan, chunks
 from raftlog.storage.segment import Segment
+from raftlog.storage.segment_checksums import Layout, with_gap
 from raftlog.storage.segment_files import CLEANED
 from raftlog.storage.unpacking import content_bytes_max, small_content
 
@@ -32,10 +32,6 @@ BATCHES_PER_SLICE: Final = 64  # Small batches copied between two turns of the e
 INT64_MAX: Final = 2**63 - 1
 
 Result = TypeVar("Result")
-
-
-class Uncleanable(RaftlogError):
-    """A segment is damaged, so the log can't be compacted."""
 
 
 class Abandoned(Exception):
@@ -115,6 +111,7 @@ class LogCleaning:
         self._changes = log.segments.changes
         self._keys = KeyOffsets(start_offset=dirt.first_dirty_offset, size_bytes_max=map_bytes_max, content_bytes_max=content_bytes_max(log.config))
         self._batches_in_slice = 0
+        self._gaps_crc = 0  # Of the segment that is being filled.
         self._is_purging = False  # The segment that is being filled may lack tombstones or markers.
         self.has_postponed = False  # The round has kept tombstones or markers only because it may not purge.
         self.bytes_before = 0
@@ -123,11 +120,15 @@ class LogCleaning:
     async def run(self) -> Offset:
         """Compact the log and return the offset below which it is clean.
 
-        Raises Abandoned, Uncleanable, StorageError, KafkaStorageError. Segments that were replaced before stay so.
+        Raises Abandoned, RecordsDamaged, StorageError, KafkaStorageError. Segments that were replaced before stay so.
         """
         self._log.segments.discard_swap()
         if self._log.flusher.recovery_point < self._dirt.end_offset:
             await self._log.flush()  # A power loss must not take the last record of a key once the ones before it are removed.
+            self._check()
+        # A damaged offset would remove the wrong value of a key, and the new segment would hide the damage.
+        for segment, _ in self._covered():
+            await self._log.require_intact(segment)
             self._check()
         await self._learn()
         if self._keys.end_offset > self._dirt.first_dirty_offset or not self._dirt.dirty_bytes:  # The latter round only purges.
@@ -205,6 +206,8 @@ class LogCleaning:
             if not changed and len(group) == 1:
                 return
             cleaned.seal()
+            end_offset = log.offsets_of(group[-1]).stop
+            cleaned.layout = Layout(size_bytes=cleaned.size_bytes, end_offset=end_offset, gaps_crc=self._gaps_crc)
             await cleaned.sync_all()
             self._check()
             self._files.set_modified_ms(cleaned.path(), self._files.modified_ms(group[-1].path()))
@@ -225,6 +228,8 @@ class LogCleaning:
     async def _fill(self, cleaned: Segment, group: Sequence[Segment], survival: Survival | Joining) -> bool:
         """Copy the records that stay. Return whether any batch has changed."""
         changed = self._is_purging = False
+        self._gaps_crc = 0
+        next_offset = cleaned.base_offset
         for segment in group:
             survival.transactions.expect(self._log.segments.aborted_in(segment.base_offset, segment.size_bytes))
             async with contextlib.aclosing(self._batches(segment)) as found:
@@ -237,6 +242,9 @@ class LogCleaning:
                         cleaned.aborted.append(transaction)
                     survival.aborted.clear()
                     if left is not None:
+                        if header.base_offset > next_offset:
+                            self._gaps_crc = with_gap(self._gaps_crc, start_offset=next_offset, end_offset=header.base_offset)
+                        next_offset = header.end_offset
                         cleaned.write((left,))
                         cleaned.note_times(parse_header(left))
                         cleaned.added(last_offset=header.last_offset, max_timestamp_ms=parse_header(left).max_timestamp_ms, size_bytes=len(left))
@@ -246,7 +254,7 @@ class LogCleaning:
     async def _batches(self, segment: Segment) -> AsyncGenerator[Found]:
         """Yield all batches of a segment. Their CRCs are checked: a damaged batch must not get a new one.
 
-        Raises Uncleanable, Abandoned.
+        Raises RecordsDamaged, Abandoned.
         """
         self._check()  # The file may be gone, which is no error of the disk.
         file = self._files.open(segment.path())
@@ -259,7 +267,8 @@ class LogCleaning:
                     yield item
                     await self._count_batch()
             if scan.problem is not None:
-                raise Uncleanable(f"{segment.path()} is damaged at byte {scan.position}: {scan.problem}")
+                self._check()
+                raise self._log.suspect(segment.base_offset, f"at byte {scan.position}, {scan.problem}")
         finally:
             file.close()
 
@@ -280,7 +289,7 @@ class LogCleaning:
         return await in_slices(slices, self._turn)
 
     def _check(self) -> None:
-        if self._changes != self._log.segments.changes or self._log.is_copied:
+        if self._changes != self._log.segments.changes or self._log.is_copied or self._log.damage:
             raise Abandoned
 
 

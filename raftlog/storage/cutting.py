@@ -12,8 +12,8 @@ from raftlog.core.log.producers import ProducerStates
 from raftlog.errors import FilesHeld, KafkaStorageError, StorageError
 from raftlog.ids import Offset
 from raftlog.slices import at_once, in_slices
-from raftlog.storage.loading import end_marker
 from raftlog.storage.log_state import LogState
+from raftlog.storage.markers import end_marker
 from raftlog.storage.scanning import Scan, read_warm
 from raftlog.storage.segment import Segment
 from raftlog.storage.steps import run_cold
@@ -117,6 +117,7 @@ class LogCuts(LogState):
         self.log_start_offset = min(self.log_start_offset, end_offset)
         self.earliest_offset = min(self.earliest_offset, end_offset)
         self.epochs.truncate_from_end(end_offset)
+        self._forget_removed_damage()
         self._snapshots.truncate(end_offset)
         self.flusher.truncated(end_offset)
         if self.on_truncated is not None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import heapq
 import logging
 import uuid
@@ -56,6 +57,9 @@ class LogDirectory(DirectoryCheckpoints):
         self._left: dict[TopicPartition, Log] = {}  # Logs that have moved away. Their files go when the new ones are on disk.
         self.closed_in: BrokerEpoch = NO_BROKER_EPOCH  # The epoch of the broker that closed it cleanly before this start.
         self.shortened: list[TopicPartition] = []  # Logs that ended below their recovery points at the start.
+        self.was_closed_cleanly = False
+        self.former_ends: dict[TopicPartition, Offset] = {}  # Where the shortened logs ended at a clean stop.
+        self.on_damage: Callable[[TopicPartition], object] = lambda _name: None  # A log needs a repair.
         self.ignores_case = False
         self.before_drop: Callable[[LogDirectory, Log], object] = lambda _directory, _future: None  # It may set the future log aside.
         self.departures = Departures(environment.files, handles, after_wait=self._departed_late, on_error=self.fail)
@@ -124,7 +128,7 @@ class LogDirectory(DirectoryCheckpoints):
         return uuid.UUID(int=self._environment.random.getrandbits(128), version=4)
 
     async def _open_logs(self) -> None:
-        clean = self._take_clean_mark()
+        clean = self.was_closed_cleanly = self._take_clean_mark()
         recovery_points = self._checkpoints.read(checkpoints.RECOVERY_POINTS)
         log_starts = self._checkpoints.read(checkpoints.LOG_STARTS)
         self.high_watermarks.update(self._checkpoints.read(checkpoints.HIGH_WATERMARKS))
@@ -132,6 +136,8 @@ class LogDirectory(DirectoryCheckpoints):
         counts = self._checkpoints.read(checkpoints.SEGMENT_COUNTS)
         if clean and (self.inventory is None or self.closed_in not in (self.inventory.broker_epoch, NO_BROKER_EPOCH)):
             counts = {}  # Kafka or an earlier release has run since. A process that never registered has removed nothing.
+        if not recovery_points:
+            counts = {}  # They are the numbers of segments below the recovery points.
         self._recovery_points = recovery_points
         names = self._files.list(self.path)
         found, futures = find_partitions(self._files, self.path, names)
@@ -154,6 +160,7 @@ class LogDirectory(DirectoryCheckpoints):
                 clean_shutdown=clean,
                 high_watermark=self.high_watermarks.get(name),
                 is_synced_later=whole is not None and whole.holds(directory.path),
+                is_start_unknown=not log_starts,
             )
             self._add(log)
             point, cleaned = recovery_points.get(name, 0), self.cleaned_offsets.get(name, 0)
@@ -166,6 +173,8 @@ class LogDirectory(DirectoryCheckpoints):
             await self._sync_recovered(whole)
         # After a crash, the checkpoint may be older than the removal of a log.
         removed = {name.rpartition(".")[0] for name in names if not clean and name.endswith((DELETED_SUFFIX, STRAY_SUFFIX))}
+        if clean:
+            self._restore_topic_ids()
         self._find_losses(recovery_points, removed=removed)
         if self.shortened:  # Before the checkpoint forgets it.
             await self.write_inventory((self.inventory or inventory.Inventory()).doubting(map(str, self.shortened)))
@@ -182,10 +191,20 @@ class LogDirectory(DirectoryCheckpoints):
             logger.warning("%s; syncing %d partitions one by one", error, len(self.logs))
             await self._for_each(lambda log: sync_recovered(log.segments.active, self._directory_of(log.topic_partition)), self.logs.values())
 
+    def _restore_topic_ids(self) -> None:
+        """Give the logs their ids back whose partition.metadata is missing or damaged."""
+        unknown = [log for log in self.logs.values() if log.topic_id == NO_UUID]
+        stored = self._checkpoints.read(checkpoints.TOPIC_IDS) if unknown else {}
+        for log in unknown:
+            if number := stored.get(log.topic_partition):
+                log.restore_topic_id(uuid.UUID(int=number))
+
     def _find_losses(self, recovery_points: Mapping[TopicPartition, Offset], *, removed: Container[str]) -> None:
         """Compare the logs with the checkpoint. A clean stop no longer vouches for a directory from which something was removed."""
         self.vanished = {name: offset for name, offset in recovery_points.items() if name not in self.logs and str(name) not in removed}
         self.shortened = [name for name, log in self.logs.items() if log.log_end_offset < recovery_points.get(name, 0)]
+        if self.was_closed_cleanly:
+            self.former_ends = {name: recovery_points[name] for name in self.shortened}
         lost_id = any(log.topic_id == NO_UUID and log.flusher.recovery_point > log.log_start_offset for log in self.logs.values())
         if self.vanished or self.shortened or self.holed or lost_id:
             self.closed_in = NO_BROKER_EPOCH
@@ -195,7 +214,8 @@ class LogDirectory(DirectoryCheckpoints):
         path = self._path(checkpoints.CLEAN_SHUTDOWN)
         if not self._files.exists(path):
             return False
-        self.closed_in = checkpoints.broker_epoch_in(self._files.read(path))
+        with contextlib.suppress(StorageError):  # Without the epoch, the controller treats the stop as a crash.
+            self.closed_in = checkpoints.broker_epoch_in(self._files.read(path))
         self._files.remove(path)
         self._files.sync_directory(self.path)
         return True
@@ -204,6 +224,8 @@ class LogDirectory(DirectoryCheckpoints):
         log.on_rolled = self._rolled
         log.on_truncated = self._truncated
         log.on_start_moved = self._cut
+        log.on_damage = self._damaged
+        log.compacted_offset = self.cleaned_offsets.get(log.topic_partition, 0)
         log.segments.on_deleted = self._deleted
         log.flusher.write_checkpoints = self._checkpoint_cuts
         self.logs[log.topic_partition] = log
@@ -402,6 +424,9 @@ class LogDirectory(DirectoryCheckpoints):
                 offsets[name] = min(offsets[name], self.logs[name].log_end_offset)
         self._cut()
 
+    def _damaged(self, name: TopicPartition) -> None:
+        self.on_damage(name)
+
     def _cut(self) -> None:
         self._cuts += 1
         self._work.set()
@@ -530,6 +555,7 @@ class LogDirectory(DirectoryCheckpoints):
                 future.abandon()  # The next start checks it.
         try:
             await self._checkpoint_logs()
+            await self.checkpoint_topic_ids()
             problems += [f"the former log {path} is open in another program" for path in self.departures.paths]  # It was not flushed.
             if not problems and not any(log.failed for log in self.logs.values()):
                 # The mark promises that all files of all logs are on disk as they were closed: the next start checks none of them.

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from raftlog.environment import Files
 from raftlog.ids import Offset, TopicPartition
 from raftlog.storage import checkpoints, inventory
-from raftlog.storage.checkpoints import OffsetCheckpoints, pause_if_many
+from raftlog.storage.checkpoints import OffsetCheckpoints, RebuiltFile, pause_if_many
 from raftlog.storage.log import Log
 from raftlog.storage.segment_counts import mark_of
 
@@ -81,6 +81,26 @@ class DirectoryCheckpoints:
         """
         starts = {name: log.earliest_offset for name, log in self.logs.items() if log.earliest_offset > 0}
         await self._write(checkpoints.LOG_STARTS, starts)
+
+    async def checkpoint_topic_ids(self) -> None:
+        """Write a copy of the topic ids. Only a start after a clean stop uses it, so a stop is early enough."""
+        await pause_if_many(len(self.logs))
+        await self._write(checkpoints.TOPIC_IDS, {name: log.topic_id.int for name, log in self.logs.items()})
+
+    async def rebuild_checkpoints(self) -> list[RebuiltFile]:
+        """Write the checkpoints again that are damaged, and return them. Raises StorageError."""
+        await self._checkpoints.restore()
+        return self.take_rebuilt()
+
+    def take_rebuilt(self) -> list[RebuiltFile]:
+        """Return the damaged checkpoints that were found since the last call."""
+        rebuilt, self._checkpoints.rebuilt = self._checkpoints.rebuilt, []
+        return rebuilt
+
+    async def forget_cleaned(self, name: TopicPartition) -> None:
+        """Let the next compaction of a log begin at its start. Raises StorageError."""
+        self.cleaned_offsets.pop(name, None)
+        await self.checkpoint_cleaned_offsets()
 
     async def checkpoint_cleaned_offsets(self) -> None:
         await self._write(checkpoints.CLEANED_OFFSETS, self.cleaned_offsets)

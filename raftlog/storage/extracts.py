@@ -21,8 +21,8 @@ from raftlog.protocol.batches import iterate_headers, verify
 from raftlog.protocol.checksum import extend
 from raftlog.slices import in_slices, others_run
 from raftlog.storage.indexes import RELATIVE_OFFSET_MAX
-from raftlog.storage.loading import end_marker
 from raftlog.storage.log import Log
+from raftlog.storage.markers import end_marker
 
 READ_BYTES: Final = 128 * 1024  # In one slice, which takes about a tenth of a millisecond.
 SEND_BYTES: Final = 256 * 1024  # The same in the second pass.
@@ -71,7 +71,7 @@ async def extract(
         return offset if scan.size_bytes < size_bytes_max else end_offset
 
     try:
-        async for chunk in _chunks(log, start_offset, end_offset, is_valid, feed, pause, READ_BYTES):
+        async for chunk in _chunks(log, start_offset, end_offset, is_valid, feed, pause, READ_BYTES, is_checked=True):
             checksums.add(chunk)
     except UnsupportedForMessageFormat as error:
         raise CorruptMessage(str(error)) from None
@@ -119,11 +119,14 @@ async def _chunks(
     feed: Callable[[Buffer], Generator[None, None, Offset]],
     pause: Pause,
     size_bytes: int,
+    *,
+    is_checked: bool = False,
 ) -> AsyncIterator[Buffer]:
     """Yield whole batches. `feed` looks at each chunk, and returns the offset after it."""
+    read = log.read_checked if is_checked else log.read_cold
     while offset < end_offset:
         try:
-            chunk = await log.read_cold(offset, size_bytes_max=size_bytes, end_offset=end_offset, minimum_one_batch=True) if is_valid() else None
+            chunk = await read(offset, size_bytes_max=size_bytes, end_offset=end_offset, minimum_one_batch=True) if is_valid() else None
         except OffsetOutOfRange:
             chunk = None
         if chunk is None or not is_valid():

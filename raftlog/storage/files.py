@@ -195,6 +195,10 @@ class OsFile:
         finally:
             copy.close()
 
+    async def read_at_uncached(self, offset: int, size_bytes: int) -> Buffer:
+        data = await self._in_thread(lambda fd: page_cache.read_around(fd, offset, size_bytes))
+        return await self.read_at_cold(offset, size_bytes) if data is None else data
+
     def can_lend(self) -> bool:
         if self._can_lend is None:
             self._can_lend = self._reads_without_waiting() and page_cache.is_visible()

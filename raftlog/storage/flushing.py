@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
 
-from raftlog.core.log.checkpoint_text import format_checkpoint
 from raftlog.core.log.epochs import EpochCache
 from raftlog.environment import Clock, File
 from raftlog.ids import Offset
@@ -56,6 +55,11 @@ class LogFlusher:
         self.is_identity_synced = False
         self._segments.are_names_synced = False
 
+    @property
+    def written_epochs(self) -> object:
+        """The entries that the file of the leader epochs has, or None if that is not known."""
+        return self._written_epochs
+
     def forget_epochs(self) -> None:
         """Write the leader epochs with the next flush: their file gets other ones."""
         self._written_epochs = None
@@ -83,7 +87,7 @@ class LogFlusher:
             await self._sync_identity_file()
         if epochs != self._written_epochs:
             path = self._directory.file(checkpoints.LEADER_EPOCHS)
-            await self._directory.files.replace_later(path, format_checkpoint(epochs).encode())  # It syncs the directory as well.
+            await self._directory.files.replace_later(path, checkpoints.format_epochs(epochs))  # It syncs the directory as well.
             self._written_epochs = epochs
         elif not (segments.are_names_synced and was_identity_synced):
             await self._directory.sync_later()
@@ -105,7 +109,7 @@ class LogFlusher:
         if not self.is_identity_synced:
             self.write_identity()
         if self._epochs.entries() != self._written_epochs:
-            content = format_checkpoint(self._epochs.entries()).encode()
+            content = checkpoints.format_epochs(self._epochs.entries())
             self._new_epochs = checkpoints.write_temporary(self._directory.files, self._directory.file(checkpoints.LEADER_EPOCHS), content)
 
     def replace_epochs(self) -> None:

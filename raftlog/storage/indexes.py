@@ -9,6 +9,7 @@ import struct
 import sys
 from array import array
 from bisect import bisect_left, bisect_right
+from collections.abc import Iterator
 from typing import Final
 from zlib import crc32
 
@@ -52,6 +53,11 @@ class OffsetIndex:
         """Add that the batch at `position` ends with `last_offset`."""
         self._offsets.append(last_offset - self.base_offset)
         self._positions.append(position)
+
+    def entries(self) -> Iterator[tuple[Offset, int]]:
+        """Yield the offset and the position of each entry."""
+        for place in range(len(self._offsets)):
+            yield self.base_offset + self._offsets[place], self._positions[place]
 
     def position_for(self, offset: Offset) -> int:
         """Return the position from which to search for `offset`: that of the last entry at or before it, or 0."""
@@ -164,6 +170,11 @@ class TimeIndex:
         self._timestamps.append(timestamp_ms)
         self._offsets.append(offset - self.base_offset)
 
+    def entries(self) -> Iterator[tuple[int, Offset]]:
+        """Yield the timestamp in ms and the offset of each entry."""
+        for place in range(len(self._timestamps)):
+            yield self._timestamps[place], self.base_offset + self._offsets[place]
+
     def entry_before(self, timestamp_ms: int) -> tuple[int, Offset]:
         """Return the entry from which to search for the first record at or after `timestamp_ms`, or (NO_TIMESTAMP, base offset)."""
         before = bisect_left(self._timestamps, timestamp_ms)
@@ -236,6 +247,11 @@ class AbortedIndex:
         """Return the place of the first transaction whose marker is at or after `offset`."""
         return bisect_left(range(len(self)), offset, key=lambda place: self[place].last_offset)
 
+    def ending_at(self, offset: Offset) -> AbortedTransaction | None:
+        """Return the transaction whose marker is at `offset`, or None."""
+        place = self._first_ending_at(offset)
+        return self[place] if place < len(self) and self[place].last_offset == offset else None
+
     def collect(self, start_offset: Offset, end_offset: Offset, found: list[AbortedTransaction]) -> bool:
         """Add the transactions between two offsets to `found`. Return True if there can't be any in later segments."""
         for place in range(self._first_ending_at(start_offset), len(self)):
@@ -259,7 +275,14 @@ class AbortedIndex:
 
     def unwritten(self) -> bytes:
         """Return the entries that the file lacks, in its format."""
-        return b"".join([_ABORTED_ENTRY.pack(_ABORTED_VERSION, *self[place]) for place in range(self.written_count, len(self))])
+        return self._packed(range(self.written_count, len(self)))
+
+    def written(self) -> bytes:
+        """Return the entries that the file has, in its format."""
+        return self._packed(range(self.written_count))
+
+    def _packed(self, places: range) -> bytes:
+        return b"".join([_ABORTED_ENTRY.pack(_ABORTED_VERSION, *self[place]) for place in places])
 
     @classmethod
     def parse(cls, content: Buffer) -> AbortedIndex:

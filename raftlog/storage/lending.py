@@ -35,10 +35,12 @@ COPY_BYTES: Final = 1024 * 1024  # In one turn of the event loop.
 
 
 def lend(log: Log, start_offset: Offset, *, size_bytes_max: int, end_offset: Offset, high_watermark: Offset) -> Records | None:
-    """Return what `Log.read` would, as a range of the file; None where the disk is needed. Raises KafkaStorageError.
+    """Return what `Log.read` would, as a range of the file; None where the disk is needed. Raises as `Log.read`.
 
     The result is empty if the batches must be copied: they are few, not all committed, or the first one is larger than `size_bytes_max`.
     """
+    if log.damage.ranges:
+        return b""  # `Log.read` stops at the damage.
     committed_end = min(end_offset, high_watermark)
     try:
         segment = _large_segment(log, start_offset, size_bytes_max, committed_end)
@@ -58,7 +60,7 @@ def lend(log: Log, start_offset: Offset, *, size_bytes_max: int, end_offset: Off
     except CorruptMessage:
         return b""
     except StorageError as error:
-        raise KafkaStorageError(str(error)) from error
+        raise log.suspect(start_offset, str(error)) from error
 
 
 def look_ahead(log: Log, offset: Offset, high_watermark: Offset) -> None:

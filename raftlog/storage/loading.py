@@ -1,7 +1,10 @@
-"""Opening a log. After a clean shutdown, its files are trusted.
+"""Opening a log. After a clean shutdown, only its end and its small files are checked.
 
 After a crash, every batch of the segments above the recovery point is checked. The log is cut before the first bad one, and
 indexes, leader epochs and producers are rebuilt from the rest. The first of these segments is checked only behind its flush mark, if it has one.
+
+A crash explains only bad batches that were not on disk yet. Any other one is damage: the log is not cut there, and the segment is
+mended (see damage/mending.py).
 """
 
 from __future__ import annotations
@@ -14,23 +17,29 @@ from functools import partial
 from typing import Final
 
 from msgspec import Struct
+from msgspec import field as msgspec_field
 
 from raftlog.core.log.epochs import EpochCache
-from raftlog.core.log.producers import EndMarker, ProducerStates
-from raftlog.environment import Buffer, Clock
-from raftlog.errors import CorruptMessage, StorageError
+from raftlog.core.log.producers import ProducerStates
+from raftlog.environment import Clock
+from raftlog.errors import StorageError
 from raftlog.ids import Offset
-from raftlog.protocol.batches import BatchHeader, decode_batch
-from raftlog.protocol.control_records import ControlType, control_type_of, coordinator_epoch_of
+from raftlog.protocol.batches import HEADER_BYTES, BatchHeader, parse_header
 from raftlog.slices import in_slices
-from raftlog.storage import flush_marks
-from raftlog.storage.checkpoints import LEADER_EPOCHS
+from raftlog.storage import checkpoints, flush_marks
+from raftlog.storage.checkpoints import LEADER_EPOCHS, RebuiltFile
+from raftlog.storage.damage.epoch_scan import epochs_in
+from raftlog.storage.damage.inspection import ExpectedSegment, has_known_epoch
+from raftlog.storage.damage.mending import Mender
+from raftlog.storage.damage.ranges import DAMAGE_FILE, DAMAGED_SUFFIX, OFFSET_MAX, LogDamage
 from raftlog.storage.handles import PartitionDirectory
+from raftlog.storage.markers import end_marker
 from raftlog.storage.producer_snapshots import SNAPSHOT_SUFFIX, ProducerSnapshots
 from raftlog.storage.scanning import Found, Scan
 from raftlog.storage.segment import Segment
 from raftlog.storage.segment_files import (
     ABORTED_INDEX_SUFFIX,
+    CHECKSUMS_SUFFIX,
     CLEANED,
     DELETED,
     INDEX_SUFFIX,
@@ -63,6 +72,12 @@ class Loaded(Struct):
     log_end_offset: Offset
     recovery_point: Offset
     earliest_offset: Offset = 0  # Below `log_start_offset` if the log may be tiered. See tiered.py.
+    damage: LogDamage = msgspec_field(default_factory=LogDamage)
+    are_epochs_rebuilt: bool = False
+
+
+class Mended(Exception):
+    """A segment was replaced after its first batches were replayed. Load the log again."""
 
 
 @dataclass(slots=True)
@@ -79,18 +94,26 @@ class Loader:
     is_synced_later: bool = False  # After a crash, the caller syncs the whole file system before the log is used.
     segments: list[Segment] = field(default_factory=list)
     epochs: EpochCache = field(default_factory=EpochCache)
+    stored_epochs: EpochCache = field(init=False)  # As they were before the recovery.
     producers: ProducerStates = field(default_factory=ProducerStates)
     snapshots: ProducerSnapshots = field(init=False)
     cut_bytes: int = 0
+    damage: LogDamage = field(default_factory=LogDamage)
+    may_mend: bool = True  # False in the second attempt, after `Mended`.
+    is_start_unknown: bool = False  # The checkpoint of the log starts is missing or damaged.
+    are_epochs_rebuilt: bool = False
 
     async def load(self) -> Loaded:
-        """Return the log's content, repaired if necessary. Raises StorageError, which names the path."""
+        """Return the log's content, repaired if necessary. Raises Mended, and StorageError, which names the path."""
         names = set(await self._finish_replacing())
         await in_slices(self._find_files(names))
-        self._read_epochs(names)
+        if DAMAGE_FILE in names:
+            self.damage.load(self.directory)
         if not self.segments:
             self._begin_at(self.log_start_offset)
+        await self._read_epochs(names)
         end_offset, first = await self._trusted(names)
+        await self._mend_flushed(first)
         marked = None if self.clean_shutdown or first == len(self.segments) else self._resume(self.segments[first], names)
         if marked is not None:
             end_offset = marked.end_offset
@@ -155,7 +178,9 @@ class Loader:
         end_offset, _ = await segment.load_tail()
         logger.info("%s: completing a compaction: %s replaces offsets %d to %d", self.directory, segment.path(), base_offset, end_offset)
         for name in names:
-            if name.endswith(SUFFIXES) and base_offset <= _base_of(name) < end_offset:
+            if name.endswith(LOG_SUFFIX) and _base_of(name) == base_offset and DAMAGE_FILE in names:
+                self._mender.keep(name)  # It was a repair.
+            elif name.endswith(SUFFIXES) and base_offset <= _base_of(name) < end_offset:
                 self.directory.remove(name)
         segment.enter("")
 
@@ -168,13 +193,38 @@ class Loader:
                 self.segments.append(self._segment(int(stem)))
             elif name.endswith(SNAPSHOT_SUFFIX) and (stem := name.removesuffix(SNAPSHOT_SUFFIX)).isdigit():
                 snapshots.append(int(stem))
+        self.damage.kept_names = tuple(sorted(name for name in names if name.endswith(DAMAGED_SUFFIX)))
+        self._remove_stray_checksums(names)
         self.segments.sort(key=lambda segment: segment.base_offset)
         for number, segment in enumerate(self.segments, 1):
             segment.stat()
+            if file_name(segment.base_offset, CHECKSUMS_SUFFIX) in names:
+                self._read_checksums(segment)
             if number % SEGMENTS_PER_SLICE == 0:
                 yield
         self.snapshots = ProducerSnapshots(self.directory, snapshots)
         self.snapshots.keep({segment.base_offset for segment in self.segments}, is_marked=flush_marks.FLUSH_MARK in names)
+
+    def _remove_stray_checksums(self, names: set[str]) -> None:
+        """Apache Kafka and earlier releases leave them when they delete a segment."""
+        for name in [name for name in names if name.endswith(CHECKSUMS_SUFFIX)]:
+            if name.removesuffix(CHECKSUMS_SUFFIX) + LOG_SUFFIX not in names:
+                self.directory.remove(name)
+
+    def _read_checksums(self, segment: Segment) -> None:
+        try:
+            segment.load_checksums()
+        except (ValueError, StorageError) as error:
+            if self.clean_shutdown:  # A crash tears those that were not synced.
+                self._note_rebuilt(segment.path(CHECKSUMS_SUFFIX), error)
+
+    def _note_rebuilt(self, path: str, reason: object) -> None:
+        logger.warning("%s is built again: %s", path, reason)
+        self.damage.rebuilt += (RebuiltFile(path, str(reason)),)
+
+    @property
+    def _mender(self) -> Mender:
+        return Mender(self.directory, self.clock, self.damage)
 
     def _segment(self, base_offset: Offset) -> Segment:
         return Segment(self.directory, base_offset, index_interval_bytes=self.index_interval_bytes, now_ms=self.clock.wall_ms())
@@ -184,26 +234,107 @@ class Loader:
         segment.create()
         self.segments.append(segment)
 
-    def _read_epochs(self, names: set[str]) -> None:
-        if LEADER_EPOCHS not in names:
-            return
-        path = self.directory.file(LEADER_EPOCHS)
+    async def _read_epochs(self, names: set[str]) -> None:
         try:
-            self.epochs = EpochCache.from_text(self.directory.files.read(path).decode())
-        except ValueError as error:
-            raise StorageError(f"{path} can't be read: {error}") from None
+            if LEADER_EPOCHS in names:
+                self.epochs = checkpoints.read(self.directory.files, self.directory.file(LEADER_EPOCHS), EpochCache.from_text)
+        except StorageError:
+            await self._rebuild_epochs("it can't be read, or differs from its checksum")
+            return
+        has_flushed_records = self.segments[0].size_bytes > 0 and self.recovery_point > max(self.segments[0].base_offset, self.log_start_offset)
+        if not len(self.epochs) and has_flushed_records:
+            await self._rebuild_epochs("it is missing or empty")
+        elif self.is_start_unknown:
+            self._take_start_from_epochs()
+
+    async def _rebuild_epochs(self, reason: str) -> None:
+        """Read the leader epochs from all batches."""
+        rebuilt = await epochs_in(self.directory.files, [segment.path() for segment in self.segments])
+        self._note_rebuilt(self.directory.file(LEADER_EPOCHS), reason)
+        self.epochs = rebuilt
+        self.are_epochs_rebuilt = True
+
+    def _take_start_from_epochs(self) -> None:
+        """Keep deleted records hidden: the first leader epoch begins at the log's start."""
+        first = self.segments[0]
+        if not len(self.epochs) or first.size_bytes < HEADER_BYTES:
+            return
+        start_offset = self.epochs.entries()[0][1]
+        if start_offset > first.base_offset:
+            header = parse_header(first.file.read_at(0, HEADER_BYTES))
+            if header.leader_epoch >= 0 and header.base_offset < start_offset:
+                self.log_start_offset = start_offset
 
     async def _trusted(self, names: set[str]) -> tuple[Offset, int]:
         """Return where the trusted part of the log ends, and the index of the first segment that must be checked."""
         first = await in_slices(self._first_to_recover(names))
         if first < len(self.segments):
             return self.segments[first].base_offset, first
-        active = self.segments[-1]
-        end_offset, problem = await active.load_tail()
+        end_offset, problem = await self._load_tail()
+        is_end_unexpected = self.recovery_point > 0 and end_offset != self.recovery_point
+        if (problem is not None or is_end_unexpected or not self._has_last_epoch()) and await self._mend(len(self.segments) - 1):
+            end_offset, problem = await self._load_tail()
         if problem is None:
+            if not self._has_last_epoch():
+                await self._rebuild_epochs("it lacks the epoch of the last batch")
             return end_offset, first
-        logger.warning("%s was closed cleanly, but is damaged: %s; checking all of its batches", active.path(), problem)
+        active = self.segments[-1]
+        self._note_rebuilt(active.path(INDEX_SUFFIX), problem)
         return active.base_offset, first - 1
+
+    async def _load_tail(self) -> tuple[Offset, str | None]:
+        active = self.segments[-1]
+        try:
+            return await active.load_tail()
+        except StorageError as error:
+            return active.base_offset, str(error)
+
+    def _has_last_epoch(self) -> bool:
+        header = self.segments[-1].last_header()
+        return header is None or has_known_epoch(header, self.epochs)
+
+    # --- damage -------------------------------------------------------------------------------------------------------
+
+    @property
+    def _torn_offset(self) -> Offset:
+        """From here on, a crash explains a bad batch.
+
+        A power loss during a truncation can leave zeros below the recovery point, but not below the high watermark.
+        """
+        if self.clean_shutdown:
+            return OFFSET_MAX
+        return self.recovery_point if self.high_watermark is None else min(self.recovery_point, self.high_watermark)
+
+    def _expected(self, place: int) -> ExpectedSegment:
+        segment = self.segments[place]
+        is_closed = place < len(self.segments) - 1
+        end_offset = self.segments[place + 1].base_offset if is_closed else self.recovery_point
+        return ExpectedSegment(
+            base_offset=segment.base_offset,
+            end_offset=end_offset,
+            size_bytes=self.directory.files.size(segment.path()),
+            # After a crash, the file has no epochs that begin above the recovery point.
+            epochs=self.epochs if self.clean_shutdown or (is_closed and end_offset < self.recovery_point) else EpochCache(),
+            is_closed=is_closed,
+            is_end_known=is_closed,
+        )
+
+    async def _mend(self, place: int) -> bool:
+        """Replace a segment if its batches are damaged. Return whether they were."""
+        segment, expected = self.segments[place], self._expected(place)
+        problem = await self._mender.problem_of(segment, expected)
+        if problem is not None:
+            self.segments[place] = await self._mender.mend(segment, expected, self.epochs, problem, torn_offset=self._torn_offset)
+        return problem is not None
+
+    async def _mend_flushed(self, first: int) -> None:
+        """Mend the segments that are read again although they were on disk, for example because an index is missing."""
+        for place in range(first, len(self.segments)):
+            is_closed = place < len(self.segments) - 1
+            if self.clean_shutdown or (is_closed and self.segments[place + 1].base_offset < self._torn_offset):
+                await self._mend(place)
+        if first < len(self.segments) and any(found.end_offset > self.segments[first].base_offset for found in self.damage.ranges):
+            self.damage.replay_from(self.segments[first].base_offset)
 
     def _first_to_recover(self, names: set[str]) -> Generator[None, None, int]:
         for place, segment in enumerate(self.segments):
@@ -215,12 +346,13 @@ class Loader:
                 return place
             stem = file_name(segment.base_offset, "")
             if segment.size_bytes and not (stem + INDEX_SUFFIX in names and stem + TIME_INDEX_SUFFIX in names):
+                self._note_rebuilt(segment.path(INDEX_SUFFIX), "an index of the segment is missing")
                 return place
-            if stem + ABORTED_INDEX_SUFFIX in names:
+            if stem + ABORTED_INDEX_SUFFIX in names or stem + CHECKSUMS_SUFFIX in names:
                 try:
                     segment.load_aborted()
-                except ValueError as error:
-                    logger.warning("%s is built again: %s", segment.path(ABORTED_INDEX_SUFFIX), error)
+                except (ValueError, StorageError) as error:
+                    self._note_rebuilt(segment.path(ABORTED_INDEX_SUFFIX), error)
                     return place
         return len(self.segments)
 
@@ -300,11 +432,13 @@ class Loader:
         `marked` is the last batch of the first of them that is trusted.
         """
         end_offset = self.segments[first].base_offset
+        self.stored_epochs = EpochCache.from_text(self.epochs.to_text())
         self.epochs.truncate_from_end(end_offset if marked is None else marked.end_offset)
         for place in range(first, len(self.segments)):
             segment = self.segments[place]
             # A gap means that the crash has lost a segment. Only Kafka's compaction leaves gaps, and below the recovery point.
-            if segment.base_offset < end_offset or segment.base_offset > max(end_offset, self.recovery_point):
+            is_after_loss = segment.base_offset > max(end_offset, self.recovery_point) and not self.clean_shutdown
+            if segment.base_offset < end_offset or is_after_loss:
                 self._cut(place, f"{segment.path()} does not begin where the segment before it ends", offset=end_offset)
                 break
             behind = marked if place == first else None
@@ -314,6 +448,7 @@ class Loader:
             last_offset = segment.last_offset
             end_offset = segment.base_offset if last_offset is None else last_offset + 1
             if problem is not None:
+                await self._before_cut(place, end_offset)
                 self.cut_bytes += segment.file.size() - segment.size_bytes
                 segment.file.truncate(segment.size_bytes)
                 segment.file.sync()
@@ -321,12 +456,23 @@ class Loader:
                 break
             if place < len(self.segments) - 1:
                 segment.seal()
-                if self.segments[place + 1].base_offset < self.recovery_point:
+                if self.segments[place + 1].base_offset < self.recovery_point or self.clean_shutdown:
                     await segment.sync_all()  # An index was missing. The next flush begins at the recovery point.
                 else:
                     segment.write_indexes()
         self.recovery_point = min(self.recovery_point, end_offset)
         return end_offset
+
+    async def _before_cut(self, place: int, end_offset: Offset) -> None:
+        """Save what is intact behind the first bad batch, at `end_offset`. Raises Mended if no crash explains that batch."""
+        segment = self.segments[place]
+        expected = self._expected(place)
+        if self.may_mend and (end_offset < self._torn_offset or await self._mender.has_false_offset(segment, expected)):
+            problem = await self._mender.problem_of(segment, expected)
+            if problem is not None:
+                await self._mender.mend(segment, expected, self.stored_epochs, problem, torn_offset=self._torn_offset)
+                raise Mended
+        await self._mender.keep_tail(segment, expected)
 
     def _recovered(self, segment: Segment, found: list[Found]) -> None:
         for _, header, _ in found:
@@ -356,7 +502,19 @@ class Loader:
         self.epochs.truncate_from_end(end_offset)
         self.epochs.truncate_from_start(self.log_start_offset)
         recovery_point = end_offset if self.clean_shutdown else min(self.recovery_point, end_offset)
-        return Loaded(self.segments, self.epochs, self.producers, self.snapshots, start_offset, end_offset, recovery_point, self.log_start_offset)
+        self.damage.keep_within(range(start_offset, end_offset))
+        return Loaded(
+            segments=self.segments,
+            epochs=self.epochs,
+            producers=self.producers,
+            snapshots=self.snapshots,
+            log_start_offset=start_offset,
+            log_end_offset=end_offset,
+            recovery_point=recovery_point,
+            earliest_offset=self.log_start_offset,
+            damage=self.damage,
+            are_epochs_rebuilt=self.are_epochs_rebuilt,
+        )
 
 
 async def sync_recovered(active: Segment, directory: PartitionDirectory) -> None:
@@ -369,17 +527,3 @@ def _base_of(name: str) -> Offset:
     """Return the base offset in the name of a segment's file, or -1."""
     stem = name.partition(".")[0]
     return int(stem) if stem.isdigit() else -1
-
-
-def end_marker(header: BatchHeader, batch: Buffer) -> EndMarker | None:
-    """Return how a control batch ends a transaction, or None for any other batch."""
-    if not header.is_control or header.producer_id < 0:
-        return None
-    try:
-        record = decode_batch(batch)[0]
-        control_type = control_type_of(record)
-        if control_type not in (ControlType.ABORT, ControlType.COMMIT):
-            return None
-        return EndMarker(committed=control_type == ControlType.COMMIT, coordinator_epoch=coordinator_epoch_of(record))
-    except (CorruptMessage, IndexError):
-        return None

@@ -1,7 +1,8 @@
 """The log of one partition, from its creation or opening to its close, and how it gets to disk.
 
 Start here. A log is made of parts with one task each: `segments` (LogSegments), `epochs`, `producers`, their snapshots, and
-`flusher` (LogFlusher), which knows what is on disk. Its other methods are in appending.py, reading.py, cutting.py and tiered.py.
+`flusher` (LogFlusher), which knows what is on disk. Its other methods are in appending.py, reading.py, cutting.py, tiered.py,
+log_checks.py and rebuilding.py.
 
 Appends, reads from the page cache and truncations are synchronous and run on the event loop, so they are never interleaved.
 What may wait for the disk is a coroutine.
@@ -10,6 +11,7 @@ What may wait for the disk is a coroutine.
 from __future__ import annotations
 
 import logging
+from functools import partial
 
 from raftlog.config.topic import TopicConfig
 from raftlog.core.log.epochs import EpochCache
@@ -19,17 +21,18 @@ from raftlog.errors import KafkaStorageError, StorageError
 from raftlog.ids import NO_UUID, Offset, TopicId, TopicPartition
 from raftlog.storage import checkpoints, flush_marks
 from raftlog.storage.appending import LogAppends
+from raftlog.storage.checkpoints import RebuiltFile
 from raftlog.storage.handles import PartitionDirectory
-from raftlog.storage.loading import Loaded, Loader
+from raftlog.storage.loading import Loaded, Loader, Mended
 from raftlog.storage.producer_snapshots import ProducerSnapshots
-from raftlog.storage.reading import LogReads
+from raftlog.storage.rebuilding import LogRebuilds
 from raftlog.storage.segment import Segment
 from raftlog.storage.tiered import TieredLog
 
 logger = logging.getLogger(__name__)
 
 
-class Log(LogAppends, LogReads, TieredLog):
+class Log(LogAppends, LogRebuilds, TieredLog):
     """One partition's log. Open one with `Log.open`, make a new one with `Log.create`."""
 
     # --- opening and closing ------------------------------------------------------------------------------------------
@@ -70,13 +73,15 @@ class Log(LogAppends, LogReads, TieredLog):
         clean_shutdown: bool = False,
         high_watermark: Offset | None = None,
         is_synced_later: bool = False,
+        is_start_unknown: bool = False,
     ) -> Log:
         """Return the log in `directory`, checked above `recovery_point` unless the shutdown was clean. Raises StorageError.
 
-        The topic id is that of partition.metadata, and zero if a crash has left none. See `Loader` for `is_synced_later`.
+        The topic id is that of partition.metadata, and zero if that is missing or damaged. See `Loader` for the last two arguments.
         """
         topic_id = _read_topic_id(directory, clean_shutdown=clean_shutdown)
-        loader = Loader(
+        loader = partial(
+            Loader,
             directory,
             clock,
             index_interval_bytes=config.index_interval_bytes,
@@ -85,19 +90,32 @@ class Log(LogAppends, LogReads, TieredLog):
             clean_shutdown=clean_shutdown,
             high_watermark=high_watermark,
             is_synced_later=is_synced_later,
+            is_start_unknown=is_start_unknown,
         )
-        log = cls(directory, await loader.load(), topic_partition=topic_partition, topic_id=topic_id, config=config, clock=clock)
+        try:
+            loaded = await loader().load()
+        except Mended:
+            directory.handles.close_in(directory.path)
+            loaded = await loader(may_mend=False).load()
+        log = cls(directory, loaded, topic_partition=topic_partition, topic_id=topic_id, config=config, clock=clock)
+        if loaded.are_epochs_rebuilt:
+            log.flusher.forget_epochs()
         if not clean_shutdown:
             log.flusher.assume_unsynced()
             log.flusher.is_identity_synced = topic_id.int == 0  # Then there is no partition.metadata to sync.
         return log
 
     def set_topic_id(self, topic_id: TopicId) -> None:
-        """Write the topic id, which was lost in a crash. Raises StorageError."""
-        path = self._directory.file(checkpoints.PARTITION_METADATA)
-        checkpoints.replace_unsynced(self._directory.files, path, checkpoints.format_partition_metadata(topic_id))
+        """Write the topic id, which was lost in a crash or damaged. Raises StorageError."""
         self.topic_id = topic_id
-        self.segments.are_names_synced = self.flusher.is_identity_synced = False
+        self.write_topic_id()
+
+    def restore_topic_id(self, topic_id: TopicId) -> None:
+        """As `set_topic_id`, and report the file as damaged."""
+        path = self._directory.file(checkpoints.PARTITION_METADATA)
+        logger.warning("%s is missing or damaged, and is written again", path)
+        self.set_topic_id(topic_id)
+        self.damage.rebuilt += (RebuiltFile(path, "it did not have the id of the topic"),)
 
     async def close(self) -> None:
         """Flush, write a producer snapshot and close: the next start need not check this log. Raises KafkaStorageError."""
@@ -230,12 +248,15 @@ def _read_topic_id(directory: PartitionDirectory, *, clean_shutdown: bool) -> To
     path = directory.file(checkpoints.PARTITION_METADATA)
     if not directory.files.exists(path):
         return NO_UUID
+    if clean_shutdown:
+        try:
+            return checkpoints.read(directory.files, path, checkpoints.parse_partition_metadata)
+        except StorageError:
+            return NO_UUID  # The log directory has a copy of the id.
     content = directory.files.read(path)  # An error of the disk is not what a crash leaves.
     try:
         return checkpoints.parse_partition_metadata(content.decode())
     except ValueError as error:
-        if clean_shutdown:
-            raise StorageError(f"{path} can't be read: {error}") from None
         logger.warning("the topic id of a new partition was lost in the crash: %s can't be read: %s", path, error)
         directory.remove(checkpoints.PARTITION_METADATA)
         return NO_UUID

@@ -13,6 +13,7 @@ from raftlog.core.log.producers import ProducerStates
 from raftlog.environment import Clock
 from raftlog.errors import KafkaStorageError, StorageError
 from raftlog.ids import Offset, TopicId, TopicPartition
+from raftlog.storage.damage.ranges import LogDamage
 from raftlog.storage.flushing import LogFlusher
 from raftlog.storage.handles import PartitionDirectory
 from raftlog.storage.loading import Loaded
@@ -36,6 +37,8 @@ class LogState:
         self.log_end_offset: Offset = loaded.log_end_offset  # Exclusive.
         self.epochs: EpochCache = loaded.epochs
         self.producers: ProducerStates = loaded.producers
+        self.damage: LogDamage = loaded.damage
+        self.compacted_offset: Offset = 0  # At the start, the cleaner's checkpoint had this offset.
         self.segments = LogSegments(directory, loaded.segments, config=config, clock=clock)
         self.flusher = LogFlusher(
             directory,
@@ -50,6 +53,7 @@ class LogState:
         self.on_rolled: Callable[[TopicPartition], None] | None = None
         self.on_truncated: Callable[[TopicPartition], None] | None = None
         self.on_start_moved: Callable[[], None] | None = None
+        self.on_damage: Callable[[TopicPartition], None] | None = None  # None if nothing repairs this log.
         self._directory = directory
         self._snapshots = loaded.snapshots
         self._clock = clock
@@ -79,9 +83,14 @@ class LogState:
             return False
         self.earliest_offset, self.log_start_offset = offset, max(self.log_start_offset, offset)
         self.epochs.truncate_from_start(offset)
+        self._forget_removed_damage()
         if self.on_start_moved is not None:
             self.on_start_moved()
         return True
+
+    def _forget_removed_damage(self) -> None:
+        if self.damage.ranges:
+            self.damage.keep_within(range(self.log_start_offset, self.log_end_offset))
 
     @property
     def directory(self) -> str:

@@ -49,6 +49,7 @@ class LogManager:
         self.logs: Mapping[TopicPartition, Log] = ChainMap(*(directory.logs for directory in self.directories))
         self.high_watermarks: Mapping[TopicPartition, Offset] = ChainMap(*(directory.high_watermarks for directory in self.directories))
         self.cleaned_offsets: Mapping[TopicPartition, Offset] = ChainMap(*(directory.cleaned_offsets for directory in self.directories))
+        self.environment = environment
         self.standing = Standing(environment, self.directories)
         self._files, self._clock = environment.files, environment.clock
 

@@ -10,8 +10,9 @@ from typing import Final
 
 from raftlog.core.log.producers import ProducerStates
 from raftlog.environment import Buffer
+from raftlog.errors import StorageError
 from raftlog.ids import Offset
-from raftlog.slices import in_slices
+from raftlog.slices import in_slices, others_run
 from raftlog.storage import checkpoints, held
 from raftlog.storage.handles import PartitionDirectory
 
@@ -88,13 +89,28 @@ class ProducerSnapshots:
             try:
                 content = self._directory.files.read(path)
                 producers = yield from ProducerStates.from_snapshot(content, end_offset=end_offset, now_ms=now_ms)
-            except ValueError as error:
+            except (ValueError, StorageError) as error:
                 logger.warning("removed %s, its producers are read from the log: %s", path, error)
                 self._remove([end_offset])
             else:
                 self._unread.discard(end_offset)
                 return producers, end_offset
         return ProducerStates(), 0
+
+    async def remove_damaged(self) -> list[str]:
+        """Remove the snapshots that are damaged, and return their paths. The batches have what they had."""
+        damaged = []
+        for offset in self._offsets.copy():
+            try:
+                if offset in self._offsets:
+                    content = self._directory.files.read(self._path(offset))
+                    await in_slices(ProducerStates.from_snapshot(content, end_offset=offset, now_ms=0))
+            except (ValueError, StorageError):
+                if offset in self._offsets:
+                    damaged.append(self._path(offset))
+                    self._remove([offset])
+            await others_run()
+        return damaged
 
     def truncate(self, end_offset: Offset) -> None:
         """Remove the snapshots above the log's new end."""

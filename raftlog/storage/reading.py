@@ -3,31 +3,36 @@
 from __future__ import annotations
 
 from raftlog.environment import Buffer, Records, head_of
-from raftlog.errors import KafkaStorageError, OffsetOutOfRange, StorageError
+from raftlog.errors import CorruptMessage, OffsetOutOfRange, StorageError
 from raftlog.ids import LeaderEpoch, Offset, ProducerId
 from raftlog.protocol.batches import (
     parse_header,
 )
-from raftlog.storage.log_state import LogState
+from raftlog.storage.log_checks import LogChecks
+from raftlog.storage.segments import EndsEarly
 
 
-class LogReads(LogState):
+class LogReads(LogChecks):
     """The methods of a log that read."""
 
     def read(self, start_offset: Offset, *, size_bytes_max: int, end_offset: Offset, minimum_one_batch: bool = False) -> Buffer | None:
         """Return whole batches from the one that holds `start_offset`, none beyond `end_offset`; None where the disk is needed.
 
         They are of one segment. With `minimum_one_batch` the first comes even if it is larger than `size_bytes_max`.
-        Raises OffsetOutOfRange if the log does not have `start_offset`, KafkaStorageError.
+        Raises OffsetOutOfRange if the log does not have `start_offset`, RecordsDamaged, KafkaStorageError.
+
+        The batches are not checked. A reader that acts on them calls `check`, or uses `read_checked`.
         """
         if not self.log_start_offset <= start_offset < end_offset:
             self._check_range(start_offset)
             return b""
+        if self.damage.ranges:
+            end_offset = self.damage.readable_end(start_offset, end_offset, self.topic_partition)
         bound = end_offset if end_offset < self.log_end_offset else None
         try:
             return self.segments.read(start_offset, size_bytes_max, bound, minimum_one_batch)
-        except StorageError as error:
-            raise KafkaStorageError(str(error)) from error
+        except (StorageError, CorruptMessage) as error:
+            raise self.suspect(start_offset, str(error)) from error
 
     async def read_cold(self, start_offset: Offset, *, size_bytes_max: int, end_offset: Offset, minimum_one_batch: bool = False) -> Buffer:
         """As `read`, off the event loop where the disk is needed."""
@@ -36,15 +41,37 @@ class LogReads(LogState):
             if start_offset >= end_offset:
                 return b""
             changes = self.segments.changes
-            bound = end_offset if end_offset < self.log_end_offset else None
+            readable_end = self.damage.readable_end(start_offset, end_offset, self.topic_partition)
+            bound = readable_end if readable_end < self.log_end_offset else None
             try:
                 data = await self.segments.read_cold(start_offset, size_bytes_max, bound, minimum_one_batch)
-            except StorageError as error:
+            except EndsEarly as early:
                 if changes == self.segments.changes:
-                    raise KafkaStorageError(str(error)) from error
+                    await self._require_valid_end(early)
+                continue
+            except (StorageError, CorruptMessage) as error:
+                if changes == self.segments.changes:
+                    raise self.suspect(start_offset, str(error)) from error
                 continue
             if changes == self.segments.changes:
                 return data
+
+    async def _require_valid_end(self, early: EndsEarly) -> None:
+        """Let a read pass the gap before the next segment only if it is no damage."""
+        changes = self.segments.changes
+        await self.require_intact(early.segment)
+        if changes == self.segments.changes and not early.segment.ends_early:
+            raise self.suspect(early.segment.base_offset, str(early))
+
+    async def read_checked(self, start_offset: Offset, *, size_bytes_max: int, end_offset: Offset, minimum_one_batch: bool = False) -> Buffer:
+        """As `read_cold`, and the batches are intact."""
+        while True:
+            changes = self.segments.changes
+            batches = await self.read_cold(start_offset, size_bytes_max=size_bytes_max, end_offset=end_offset, minimum_one_batch=minimum_one_batch)
+            if len(batches) or minimum_one_batch:
+                await self.check(batches, start_offset=start_offset, end_offset=end_offset)
+            if changes == self.segments.changes:
+                return batches
 
     def aborted_in(self, records: Records) -> list[tuple[ProducerId, Offset]]:
         """Return the aborted transactions of batches that `read` has returned: the producer and the first offset of each."""

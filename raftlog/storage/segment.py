@@ -7,10 +7,10 @@ from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from typing import Final
 
 from raftlog.environment import Buffer
-from raftlog.errors import CorruptMessage
+from raftlog.errors import CorruptMessage, StorageError
 from raftlog.ids import Offset
 from raftlog.protocol.batches import HEADER_BYTES, BatchHeader, iterate_headers, parse_header, size_at
-from raftlog.storage import index_checks
+from raftlog.storage import checked_json, checkpoints, index_checks
 from raftlog.storage.indexes import (
     ABORTED_ENTRY_BYTES,
     OFFSET_ENTRY_BYTES,
@@ -20,7 +20,8 @@ from raftlog.storage.indexes import (
 )
 from raftlog.storage.scanning import Found, Scan, batches_between, chunks
 from raftlog.storage.segment_checks import SEARCH_BYTES, CheckedSegment
-from raftlog.storage.segment_files import ABORTED_INDEX_SUFFIX, INDEX_SUFFIX, TIME_INDEX_SUFFIX
+from raftlog.storage.segment_checksums import NO_CHECKSUMS, SegmentChecksums
+from raftlog.storage.segment_files import ABORTED_INDEX_SUFFIX, CHECKSUMS_SUFFIX, INDEX_SUFFIX, TIME_INDEX_SUFFIX
 from raftlog.storage.steps import Steps, run_blocking, run_cold
 
 RECENT_BATCHES_MAX: Final = 256  # Their exact positions are known. Followers and most consumers read them.
@@ -109,6 +110,50 @@ class Segment(CheckedSegment):
             index.written_count = len(index)
             index.is_file_longer = False
             self._unsynced.append(suffix)
+        self.has_stale_index_files = False
+        self.write_checksums()
+
+    def write_checksums(self) -> None:
+        """Write the checksums if their file has others, without syncing it."""
+        if self.aborted.written_count < len(self.aborted):
+            return  # They follow when the index is written.
+        checksums = self.checksums()
+        if checksums == self._written_checksums:
+            return
+        checkpoints.replace_unsynced(self._directory.files, self.path(CHECKSUMS_SUFFIX), checked_json.encode(checksums))
+        self._written_checksums = checksums
+        self._unsynced.append(CHECKSUMS_SUFFIX)
+
+    def is_stored_as_known(self, suffix: str) -> bool:
+        """True unless the `.txnindex` or the file of the checksums differs from what was written to it. May block."""
+        try:
+            content = self._read_small(suffix)
+        except StorageError:
+            return False
+        if suffix == ABORTED_INDEX_SUFFIX:
+            return content == self.aborted.written()
+        written = self._written_checksums
+        return written is None or content == (b"" if written is NO_CHECKSUMS else checked_json.encode(written))
+
+    def checksums(self) -> SegmentChecksums:
+        return SegmentChecksums(layout=self.layout, aborted_crc=self.aborted.checksum())
+
+    def adopt_indexes(self, rebuilt: Segment) -> None:
+        """Take the offset and time index of a segment with the same batches. The next `write_indexes` replaces the files."""
+        self._index, self._time_index = rebuilt.index, rebuilt.time_index
+        self.index.is_file_longer = self.time_index.is_file_longer = True
+        self.max_timestamp_ms, self.max_timestamp_offset = rebuilt.newest()
+        self._is_newest_known = True
+        self._is_damage_reported = False
+        self._hints.clear()
+        self.last_range = None
+
+    def adopt_aborted(self, aborted: AbortedIndex) -> None:
+        """Take these aborted transactions. The next `write_indexes` replaces their file, and that of the checksums."""
+        aborted.written_count = 0
+        aborted.is_file_longer = self._directory.files.exists(self.path(ABORTED_INDEX_SUFFIX))
+        self.aborted = aborted
+        self._written_checksums = None
 
     @property
     def has_unsynced_indexes(self) -> bool:
@@ -146,7 +191,9 @@ class Segment(CheckedSegment):
         """Cut the file to `size_bytes`. The segment then ends at `end_offset`."""
         index, time_index = self.index, self.time_index
         self.file.truncate(size_bytes)
-        self._cuts += 1
+        self.cut_count += 1
+        self.has_stale_index_files = True
+        self.layout, self.ends_early = None, False
         self.size_bytes = size_bytes
         if size_bytes < self.marked_bytes:
             self.marked_bytes = 0
@@ -187,8 +234,21 @@ class Segment(CheckedSegment):
         self._is_newest_known = self._is_newest_checked = False
 
     def load_aborted(self) -> None:
-        """Read the index of aborted transactions, if there is one. Raises ValueError if it is damaged."""
-        self.aborted = AbortedIndex.parse(self._read_small(ABORTED_INDEX_SUFFIX))
+        """Read the index of aborted transactions, if there is one. Raises ValueError if it is damaged.
+
+        `load_checksums` comes first if they have a file.
+        """
+        aborted = AbortedIndex.parse(self._read_small(ABORTED_INDEX_SUFFIX))
+        written = self._written_checksums
+        if written is not None and written is not NO_CHECKSUMS and written.aborted_crc != aborted.checksum():
+            raise ValueError("it differs from its checksum")
+        self.aborted = aborted
+
+    def load_checksums(self) -> None:
+        """Read the file of the checksums. Raises ValueError if it is damaged."""
+        self._written_checksums = None
+        self._written_checksums = checked_json.decode(self._read_small(CHECKSUMS_SUFFIX), SegmentChecksums)
+        self.layout = self._written_checksums.layout
 
     def chunks(self, scan: Scan) -> AsyncIterator[list[Found]]:
         """Yield the batches that `scan` finds; the event loop runs in between."""
@@ -205,7 +265,10 @@ class Segment(CheckedSegment):
         behind `size_bytes`.
         """
         if behind is None:
+            layout = self.layout
             self._reset()
+            self.layout = layout
+        self.has_stale_index_files = True
         self._may_be_reserved = True  # The crashed process may have reserved room.
         self.index.is_file_longer = self.time_index.is_file_longer = True
         scan = Scan(self.size_bytes, self.file.size(), crc=True)
@@ -225,6 +288,12 @@ class Segment(CheckedSegment):
                 self.added(last_offset=header.last_offset, max_timestamp_ms=header.max_timestamp_ms, size_bytes=header.size_bytes)
             on_batches(found)
         return scan.problem
+
+    def last_header(self) -> BatchHeader | None:
+        """Return the header of the last batch, or None if there is none, or if its place is not known. May block."""
+        if not self._recent_positions:
+            return None
+        return parse_header(self.file.read_at(self._recent_positions[-1], HEADER_BYTES))
 
     async def load_tail(self) -> tuple[Offset, str | None]:
         """Return the end offset of a segment that was closed cleanly, and what is wrong with its last batches or entries, or None."""
@@ -264,9 +333,10 @@ class Segment(CheckedSegment):
         A power loss during a truncation can leave zeros behind the new end. They are cut as well.
         """
         size_bytes, end_offset = 0, self.base_offset
-        for position, header, batch in batches_between(self.file, run_blocking(self, self.start_for(offset)), self.size_bytes):
+        for position, header, batch in batches_between(self.file, run_blocking(self, self.start_for(offset - 1)), self.size_bytes):
             if header.last_offset >= offset:
-                return position, min(header.base_offset, offset)
+                # The log ends with its last batch, not in a gap behind it: a follower would never fetch the offsets there.
+                return position, end_offset if size_bytes == position else min(header.base_offset, offset)
             size_bytes, end_offset = position + len(batch), header.end_offset
         return size_bytes, end_offset
 
@@ -345,6 +415,8 @@ class Segment(CheckedSegment):
         if next_offset is not None:
             self._leave_hint(next_offset, start + kept)
         if kept == 0 and minimum_one_batch:
+            if size_at(data) > self.size_bytes - start:
+                raise CorruptMessage(f"the batch at byte {start} reaches beyond the end of the file")
             return (yield start, size_at(data))
         return data[:kept]
 

@@ -45,10 +45,10 @@ class CheckedSegment(SegmentFiles):
         """Return a position from the index if its entry fits, else that of an earlier one that does, or 0. Works in steps."""
         index, back_bytes = self.index, 1
         while 0 < position <= index.unchecked_position:
-            position, cuts = index.boundary_before(position), self._cuts
+            position, cuts = index.boundary_before(position), self.cut_count
             if not position or (yield from index_checks.fits(index, position, self.size_bytes)):
                 break
-            if cuts == self._cuts and not self.is_removed:
+            if cuts == self.cut_count and not self.is_removed:
                 self._report_damage(INDEX_SUFFIX)
             position = index.boundary_before(position - back_bytes)
             back_bytes = max(2 * back_bytes, SEARCH_BYTES)  # All entries may be wrong.
@@ -81,7 +81,7 @@ class CheckedSegment(SegmentFiles):
     async def check_newest(self) -> None:
         """Make sure that `newest` is true, whatever the time index says. This reads batches once; the event loop runs in between."""
         while not self._is_newest_checked and not self.is_removed:
-            was_loaded, cuts = self.is_index_loaded, self._cuts
+            was_loaded, cuts = self.is_index_loaded, self.cut_count
             try:
                 if self._index is None or self._time_index is None:
                     await self.load_indexes()
@@ -91,22 +91,22 @@ class CheckedSegment(SegmentFiles):
                     raise
             if self.is_removed:
                 self.close()
-            elif not was_loaded and cuts == self._cuts:
+            elif not was_loaded and cuts == self.cut_count:
                 self.forget_indexes()
             await asyncio.sleep(0)
 
     def _check_newest(self) -> Steps[None]:
         """Compare `newest` with the batches from its offset on. If it is wrong, find it in all batches. A truncation ends this early."""
-        claimed, cuts, size_bytes = self.newest(), self._cuts, self.size_bytes
+        claimed, cuts, size_bytes = self.newest(), self.cut_count, self.size_bytes
 
         def is_wanted() -> bool:
-            return cuts == self._cuts and not self.is_removed and not self._is_newest_checked
+            return cuts == self.cut_count and not self.is_removed and not self._is_newest_checked
 
         start = yield from self.start_for(claimed[1])
-        scan = Scan(start, size_bytes, crc=False)
+        scan = Scan(start, size_bytes, crc=True)
         found = yield from index_checks.newest_in(scan, is_wanted, self.note_times)
         if found[0] != claimed[0] and start:
-            scan = Scan(0, size_bytes, crc=False)
+            scan = Scan(0, size_bytes, crc=True)
             found = yield from index_checks.newest_in(scan, is_wanted, self.note_times)
         elif start and is_wanted():
             yield from self._note_first_times(start)
@@ -131,8 +131,7 @@ class CheckedSegment(SegmentFiles):
         if not self._is_damage_reported:
             self._is_damage_reported = True
             logger.warning(
-                "%s does not match its segment, so reads are slower. Check the segment with `raftlog log dump`. "
-                "If it is intact, delete the index while the node is stopped: the next start builds it again",
+                "%s does not match its segment, so reads are slower until the next scrub. `raftlog cluster scrub` starts one now",
                 self.path(suffix),
             )
 

@@ -24,6 +24,11 @@ def mark_of(log: Log, recovery_point: Offset) -> int:
     return first_offset * COUNTS + min(_count(log, first_offset, recovery_point), COUNTS - 1)
 
 
+def first_offset_in(mark: int) -> Offset:
+    """Return where the first segment began."""
+    return mark // COUNTS
+
+
 def _count(log: Log, start_offset: Offset, end_offset: Offset) -> int:
     return max(0, log.segments.count_below(end_offset) - log.segments.count_below(start_offset))
 

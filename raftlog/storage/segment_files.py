@@ -7,6 +7,7 @@ from typing import Final, NamedTuple
 
 from raftlog.compiled import mypyc_attr
 from raftlog.environment import Buffer, File
+from raftlog.errors import StorageError
 from raftlog.ids import NO_TIMESTAMP, Offset
 from raftlog.protocol.batches import BatchHeader
 from raftlog.storage import held
@@ -17,12 +18,14 @@ from raftlog.storage.indexes import (
     TimeIndex,
 )
 from raftlog.storage.scanning import read_warm
+from raftlog.storage.segment_checksums import NO_CHECKSUMS, Layout, SegmentChecksums
 
 LOG_SUFFIX: Final = ".log"
 INDEX_SUFFIX: Final = ".index"
 TIME_INDEX_SUFFIX: Final = ".timeindex"
 ABORTED_INDEX_SUFFIX: Final = ".txnindex"  # Only there if the segment has markers of aborted transactions.
-SUFFIXES: Final = (INDEX_SUFFIX, TIME_INDEX_SUFFIX, ABORTED_INDEX_SUFFIX, LOG_SUFFIX)
+CHECKSUMS_SUFFIX: Final = ".raftlog-checksums"  # Ours. See segment_checksums.py.
+SUFFIXES: Final = (INDEX_SUFFIX, TIME_INDEX_SUFFIX, ABORTED_INDEX_SUFFIX, CHECKSUMS_SUFFIX, LOG_SUFFIX)
 
 # Kafka's suffixes while compaction replaces segments. After a crash they say what to do with a file.
 CLEANED: Final = ".cleaned"  # Incomplete: remove it.
@@ -60,7 +63,6 @@ class SegmentFiles:
 
     __slots__ = (
         "_bytes_since_entry",
-        "_cuts",
         "_directory",
         "_file",
         "_hints",
@@ -73,14 +75,20 @@ class SegmentFiles:
         "_recent_positions",
         "_time_index",
         "_unsynced",
+        "_written_checksums",
         "aborted",
         "base_offset",
         "created_ms",
+        "cut_count",
+        "ends_early",
         "first_timestamp_ms",
+        "gaps_checked_ms",
+        "has_stale_index_files",
         "has_understated_times",
         "index_interval_bytes",
         "is_removed",
         "last_range",
+        "layout",
         "marked_bytes",
         "max_timestamp_ms",
         "max_timestamp_offset",
@@ -103,7 +111,9 @@ class SegmentFiles:
         self._may_be_reserved = False  # The disk keeps more room for the file than `size_bytes`.
         self._file: File | None = None
         self._unsynced: list[str] = []  # Suffixes of index files that were written.
-        self._cuts = 0
+        self.has_stale_index_files = False  # The batches were cut or checked again, and `write_indexes` has not followed yet.
+        self._written_checksums: SegmentChecksums | None = NO_CHECKSUMS  # As in their file. None if that is damaged.
+        self.cut_count = 0  # How often the file was truncated.
         self._is_damage_reported = False
         self._reset()
 
@@ -119,6 +129,9 @@ class SegmentFiles:
         self._index: OffsetIndex | None = OffsetIndex(self.base_offset)
         self._time_index: TimeIndex | None = TimeIndex(self.base_offset)
         self.aborted = AbortedIndex()
+        self.layout: Layout | None = None
+        self.ends_early = False  # An inspection has found a valid gap before the next segment.
+        self.gaps_checked_ms: int | None = None  # The monotonic time of the last inspection that has found valid gaps.
         self._bytes_since_entry = 0
         self._recent_ends = array("q")  # The last offset of each recent batch ...
         self._recent_positions = array("I")  # ... and where the batch begins.
@@ -212,20 +225,35 @@ class SegmentFiles:
 
     async def load_indexes(self) -> None:
         """Read the indexes into memory, off the event loop if the disk is needed."""
-        contents = []
-        for suffix in (INDEX_SUFFIX, TIME_INDEX_SUFFIX):
-            if not self._directory.files.exists(self.path(suffix)):
-                contents.append(b"")
-                continue
-            file = self._directory.files.open(self.path(suffix))
-            try:
-                contents.append(bytes(await read_warm(file, 0, file.size())))
-            finally:
-                file.close()
+        offsets = await self.read_index(INDEX_SUFFIX)
+        times = await self.read_index(TIME_INDEX_SUFFIX)
         if self._index is None:
-            self._index = OffsetIndex.parse(self.base_offset, contents[0])
+            self._index = OffsetIndex.parse(self.base_offset, offsets or b"")
         if self._time_index is None:
-            self._time_index = TimeIndex.parse(self.base_offset, contents[1])
+            self._time_index = TimeIndex.parse(self.base_offset, times or b"")
+
+    async def read_index(self, suffix: str) -> bytes | None:
+        """Return the content of an index file, or None if it is missing or has a block that can't be read."""
+        if not self._directory.files.exists(self.path(suffix)):
+            return None
+        file = self._directory.files.open(self.path(suffix))
+        try:
+            return bytes(await read_warm(file, 0, file.size()))
+        except StorageError:
+            return None  # The segment can be read without it, and the next scrub builds it again.
+        finally:
+            file.close()
+
+    def written_entry_counts(self) -> tuple[int, int]:
+        """Return how many entries the files of the offset and time index have at least."""
+        offset_count = 0 if self._index is None else self._index.written_count
+        time_count = 0 if self._time_index is None else self._time_index.written_count
+        return offset_count, time_count
+
+    @property
+    def open_file(self) -> File | None:
+        """The `.log` file if it is open."""
+        return self._file
 
     def newest(self) -> tuple[int, Offset]:
         """Return the largest timestamp in ms, or NO_TIMESTAMP, and the last offset of the first batch that has it. May block."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 from zlib import crc32
 
@@ -14,11 +14,20 @@ from raftlog.ids import Offset
 from raftlog.storage import held
 from raftlog.storage.handles import PartitionDirectory
 from raftlog.storage.segment import BEHIND, Segment
+from raftlog.storage.segment_checksums import Layout
 from raftlog.storage.segment_files import CLEANED, DELETED, SWAP
 from raftlog.storage.steps import run_cached, run_cold
 
 OFFSET_MAX: Final = 2**63 - 1
 INDEXES_KEPT: Final = 4  # Rolled segments of a log whose indexes stay in memory after a read.
+
+
+class EndsEarly(Exception):
+    """A closed segment lacks offsets that are below the next one. It may be damaged."""
+
+    def __init__(self, segment: Segment) -> None:
+        super().__init__(f"{segment.path()} ends before the next segment begins")
+        self.segment = segment
 
 
 class LogSegments:
@@ -74,6 +83,11 @@ class LogSegments:
         """Return the segment that holds `offset`, or the first one."""
         return self._segments[max(bisect_right(self._bases, offset) - 1, 0)]
 
+    def end_of(self, segment: Segment, log_end_offset: Offset) -> Offset:
+        """Return where the next segment begins, or the log ends."""
+        place = bisect_right(self._bases, segment.base_offset)
+        return self._bases[place] if place < len(self._bases) else log_end_offset
+
     def ending_at(self, offset: Offset) -> list[Segment]:
         """Return the segment that ends at `offset` or holds it, and those after it."""
         return self._segments[max(bisect_left(self._bases, offset) - 1, 0) :]
@@ -95,10 +109,12 @@ class LogSegments:
             if data is not BEHIND:
                 return data
             place += 1
+            if place < len(bases) and not segment.ends_early:
+                return None  # `read_cold` finds out why the segment lacks the offset.
         return b""
 
     async def read_cold(self, start_offset: Offset, size_bytes_max: int, end_offset: Offset | None, minimum_one_batch: bool) -> Buffer:
-        """As `read`, off the event loop where the disk is needed. Of no use if `changes` grew meanwhile."""
+        """As `read`, off the event loop where the disk is needed. Of no use if `changes` grew meanwhile. Raises EndsEarly."""
         place = max(bisect_right(self._bases, start_offset) - 1, 0)
         while place < len(self._segments):
             segment, segment_end = self._segments[place], self._end_within(place, end_offset)
@@ -106,6 +122,10 @@ class LogSegments:
             data = await run_cold(segment, segment.read(start_offset, size_bytes_max, segment_end, minimum_one_batch))
             if data is not BEHIND:
                 return data
+            if segment.is_removed:
+                break
+            if segment is not self.active and not segment.ends_early:
+                raise EndsEarly(segment)
             place = self._segments.index(segment) + 1
         return b""
 
@@ -198,6 +218,8 @@ class LogSegments:
         """Complete the active segment and begin a new one. After an error the old one stays active."""
         old, new = self.active, self.new_segment(base_offset)
         old.seal()
+        # In a compacted log, a lost end would otherwise look like a gap of Apache Kafka's cleaner.
+        old.layout = Layout(size_bytes=old.size_bytes, end_offset=base_offset) if self.config.compacts else None
         old.write_indexes()
         self._begin(new)
         self._keep_indexes(old)
@@ -239,14 +261,14 @@ class LogSegments:
         self._begin(self.new_segment(offset))
         self._changed()
 
-    async def check_expired(self, now_ms: int) -> None:
-        """Check the age of the segments that retention would delete at this wall time, so that it does not hold the event loop for that."""
+    async def check_expired(self, now_ms: int, check: Callable[[Segment], Awaitable[None]] = Segment.check_newest) -> None:
+        """`check` the age of the segments that retention would delete at this wall time, so that it does not hold the event loop for that."""
         if not self.config.deletes or self.config.retention_ms < 0:
             return
         time_ms = now_ms - self.config.retention_ms
         for segment in self._segments.copy():
             if not segment.is_removed and segment.size_bytes and segment.newest_ms() < time_ms:
-                await segment.check_newest()
+                await check(segment)
             if not segment.is_removed and (segment.size_bytes == 0 or segment.newest_ms() >= time_ms):
                 return
 
@@ -325,6 +347,19 @@ class LogSegments:
             self._forget_read(segment)
         cleaned.forget_indexes()
         self._changed()
+
+    def insert(self, complete: Segment) -> None:
+        """Add a closed segment for offsets that no other one has."""
+        complete.enter("")
+        place = bisect_left(self._bases, complete.base_offset)
+        assert place < len(self._bases) and self._bases[place] != complete.base_offset
+        self._segments.insert(place, complete)
+        self._bases.insert(place, complete.base_offset)
+        self._changed()
+
+    def aborted_changed(self) -> None:
+        """Segments have got other aborted transactions."""
+        self._aborting = None
 
     def discard_swap(self) -> None:
         """Give up a prepared replacement before the log is cut: no start may complete it. Blocks if there is one."""

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
 
-from raftlog.core.log.checkpoint_text import format_checkpoint
 from raftlog.core.log.producers import ProducerStates
 from raftlog.environment import Buffer
 from raftlog.errors import StorageError
@@ -46,6 +45,7 @@ class TieredLog(LogCuts):
                 return False
             self.segments.delete_oldest(1)
             self.log_start_offset = max(self.log_start_offset, self.segments.bases[0])
+            self._forget_removed_damage()
             self._snapshots.keep(self.segments.bases, is_marked=self.segments.active.marked_bytes > 0)
             if self.on_start_moved is not None:
                 self.on_start_moved()
@@ -67,7 +67,7 @@ class TieredLog(LogCuts):
 
         async def move(is_unchanged: Callable[[], bool]) -> bool:
             self.flusher.forget_epochs()
-            await self._directory.files.replace_later(self._directory.file(checkpoints.LEADER_EPOCHS), format_checkpoint(history).encode())
+            await self._directory.files.replace_later(self._directory.file(checkpoints.LEADER_EPOCHS), checkpoints.format_epochs(history))
             if not is_unchanged() or not await self._snapshots.pin(offset, snapshot, is_unchanged):
                 self._snapshots.truncate(self.log_end_offset)
                 return False

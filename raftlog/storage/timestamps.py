@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from bisect import bisect_left
+from contextlib import suppress
 from typing import Final, NamedTuple
 
 from raftlog.environment import Buffer
@@ -63,7 +64,9 @@ async def _start_for(log: Log, segment: Segment, timestamp_ms: int) -> Offset:
     if segment.has_understated_times:
         return _opened_start_for(segment, timestamp_ms)
     await log.segments.load_indexes(segment)
-    return await run_cold(segment, segment.offset_for(timestamp_ms))
+    with suppress(StorageError):  # The read of the batches finds out why.
+        return await run_cold(segment, segment.offset_for(timestamp_ms))
+    return segment.base_offset
 
 
 def _opened_start_for(segment: Segment, timestamp_ms: int) -> Offset:
@@ -74,7 +77,7 @@ def _opened_start_for(segment: Segment, timestamp_ms: int) -> Offset:
 
 async def _newest_in(log: Log, segment: Segment, end_offset: Offset) -> tuple[int, Offset]:
     """Return the largest timestamp of a segment, or NO_TIMESTAMP, and an offset from which to search for it."""
-    await segment.check_newest()
+    await log.check_newest(segment)
     if segment.has_understated_times:
         await _open_batches(log, segment, end_offset)
     if segment.is_removed or not segment.size_bytes:
@@ -106,7 +109,7 @@ async def _times_after(log: Log, last: RecordTimes, end_offset: Offset) -> Recor
         limit = min(end_offset, log.log_end_offset)
         if start_offset >= limit:
             break
-        data = await log.read_cold(start_offset, size_bytes_max=READ_BYTES, end_offset=limit, minimum_one_batch=True)
+        data = await log.read_checked(start_offset, size_bytes_max=READ_BYTES, end_offset=limit, minimum_one_batch=True)
         for header, batch in iterate_batches(data):
             largest_ms = max(largest_ms, await largest_in_batch(log, header, batch, start_offset=start_offset))
             offset = header.end_offset
@@ -133,7 +136,7 @@ async def _newest_after_start(log: Log) -> TimestampOffset | None:
             if newest_ms <= largest_ms or await _first_record(log, max(newest_offset, log.log_start_offset), newest_ms) is not None:
                 largest_ms, offset = max(largest_ms, newest_ms), end_offset
         while (offset := max(offset, log.log_start_offset)) < min(end_offset, log.log_end_offset):
-            data = await log.read_cold(offset, size_bytes_max=READ_BYTES, end_offset=min(end_offset, log.log_end_offset), minimum_one_batch=True)
+            data = await log.read_checked(offset, size_bytes_max=READ_BYTES, end_offset=min(end_offset, log.log_end_offset), minimum_one_batch=True)
             offset = end_offset
             for header, batch in iterate_batches(data):
                 largest_ms = max(largest_ms, await largest_in_batch(log, header, batch, start_offset=log.log_start_offset))
@@ -145,7 +148,7 @@ async def _newest_after_start(log: Log) -> TimestampOffset | None:
 async def _first_record(log: Log, start_offset: Offset, timestamp_ms: int) -> TimestampOffset | None:
     """Return the first record at or after `timestamp_ms`, from the batch that holds `start_offset` on."""
     while (start_offset := max(start_offset, log.log_start_offset)) < log.log_end_offset:
-        data = await log.read_cold(start_offset, size_bytes_max=READ_BYTES, end_offset=log.log_end_offset, minimum_one_batch=True)
+        data = await log.read_checked(start_offset, size_bytes_max=READ_BYTES, end_offset=log.log_end_offset, minimum_one_batch=True)
         if not len(data):
             return None
         for header, batch in iterate_batches(data):

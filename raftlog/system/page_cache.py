@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import contextlib
+import errno
 import functools
 import mmap
 import os
@@ -112,6 +113,29 @@ def load(fd: int, position: int, size_bytes: int) -> None:
         with open(os.devnull, "wb", buffering=0) as nowhere:
             while size_bytes > 0 and (loaded_bytes := os.sendfile(nowhere.fileno(), fd, position, size_bytes)):
                 position, size_bytes = position + loaded_bytes, size_bytes - loaded_bytes
+
+
+def read_around(fd: int, position: int, size_bytes: int) -> memoryview | None:
+    """Read a range from the disk, without the page cache. Return None if the system or the file system can't."""
+    if sys.platform != "linux":
+        return None
+    # Direct reads begin and end at whole pages, in the file and in memory.
+    start = position - position % _PAGE_BYTES
+    end = position + size_bytes
+    buffer = mmap.mmap(-1, end + -end % _PAGE_BYTES - start)
+    try:
+        direct_fd = os.open(f"/proc/self/fd/{fd}", os.O_RDONLY | os.O_DIRECT)
+    except OSError:
+        return None
+    try:
+        read_bytes = os.preadv(direct_fd, (buffer,), start)
+    except OSError as error:
+        if error.errno == errno.EINVAL:
+            return None
+        raise
+    finally:
+        os.close(direct_fd)
+    return memoryview(buffer)[position - start : min(read_bytes, end - start)]
 
 
 def send(fd: int, socket_fd: int, position: int, size_bytes: int) -> int:

@@ -11,6 +11,8 @@ moves.py                moves replicas between this broker's log directories
 directory_assignments.py    tells the controller in which directory each replica is
 missing_logs.py         keeps replicas offline whose logs are gone
 hung_disk.py            hands partitions over while a disk hangs
+lost_segments.py        turns segments that a start misses into damage to repair
+replica_reads.py        asks other brokers for checked batches
 log_reports.py          tells the controller where the logs of partitions without a leader end
 
 As a leader:

@@ -102,6 +102,10 @@ class CommittedLog:
                 batches = log.read(start_offset, size_bytes_max=self._read_bytes, end_offset=end_offset, minimum_one_batch=True)
                 if batches is None:
                     batches = await log.read_cold(start_offset, size_bytes_max=self._read_bytes, end_offset=end_offset, minimum_one_batch=True)
+                changes = log.segments.changes
+                await log.check(batches, start_offset=start_offset, end_offset=end_offset)
+                if changes != log.segments.changes:
+                    continue
             except OffsetOutOfRange as error:
                 raise LogChanged(str(error)) from None
             except (StorageError, KafkaStorageError) as error:

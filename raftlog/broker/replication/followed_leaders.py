@@ -9,6 +9,7 @@ from raftlog.broker.replication.first_loads import FirstLoads
 from raftlog.broker.replication.hosted import HostedPartitions
 from raftlog.broker.replication.leader_fetcher import LeaderFetcher
 from raftlog.broker.replication.partition import Partition
+from raftlog.broker.replication.replica_reads import ReplicaReads
 from raftlog.broker.replication.set_aside import SetAside
 from raftlog.config.node import Settings
 from raftlog.core.metadata.image import MetadataImage
@@ -30,6 +31,7 @@ class FollowedLeaders:
         login: PeerLogin,
         throttle: Throttle,
         aside: SetAside,
+        replica_reads: ReplicaReads,
         on_storage_error: Callable[[Partition, Exception], object],
     ) -> None:
         """`throttle` limits throttled partitions while they are not in sync."""
@@ -39,6 +41,7 @@ class FollowedLeaders:
         self._login = login
         self._throttle = throttle
         self.aside = aside
+        self._replica_reads = replica_reads
         self._on_storage_error = on_storage_error
         self._fetchers: dict[NodeId, LeaderFetcher] = {}
         self._leader_of: dict[Partition, NodeId] = {}
@@ -107,7 +110,15 @@ class FollowedLeaders:
         fetcher = self._fetchers.get(following.leader)
         if fetcher is None:
             fetcher = LeaderFetcher(
-                self._environment, self._settings, self._hosted, following.leader, self._login, self._throttle, self.aside, self._on_storage_error
+                self._environment,
+                self._settings,
+                self._hosted,
+                following.leader,
+                self._login,
+                self._throttle,
+                self.aside,
+                self._replica_reads,
+                self._on_storage_error,
             )
             self._fetchers[following.leader] = fetcher
         fetcher.add(partition, following.leader_epoch)

@@ -23,7 +23,7 @@ class StartsInBatch(Exception):
 class FollowedPartition:
     """A partition that is fetched in one leader epoch. It encodes its part of the request, and changes the log as the leader says."""
 
-    __slots__ = ("_asked", "encoded", "failures", "is_repairing", "leader_epoch", "partition", "paused_until")
+    __slots__ = ("_asked", "encoded", "failures", "is_repairing", "leader_epoch", "partition", "paused_until", "verified_offset")
 
     def __init__(self, partition: Partition, leader_epoch: LeaderEpoch) -> None:
         self.partition = partition
@@ -31,6 +31,7 @@ class FollowedPartition:
         self.failures = 0
         self.paused_until = 0.0  # In the loop's time, seconds.
         self.is_repairing = False  # The leader's range is being asked for.
+        self.verified_offset: Offset = 0  # The leader has checked its batches below it.
         self.encoded = b""
         self._asked: tuple[Offset, Offset] | None = None
 
@@ -53,7 +54,7 @@ class FollowedPartition:
     def append(self, records: Buffer, *, leader_high_watermark: Offset, leader_start_offset: Offset) -> None:
         """Append the leader's records, and take over its high watermark and log start.
 
-        Raises CorruptMessage, KafkaStorageError, StartsInBatch.
+        Raises CorruptMessage, KafkaStorageError, StartsInBatch, UnverifiedBatch.
         """
         partition, following = self.partition, self.partition.following
         assert following is not None
@@ -62,10 +63,12 @@ class FollowedPartition:
             start_offset = log.log_start_offset
             if start_offset == log.log_end_offset or log.log_end_offset <= leader_start_offset:
                 self._start_in_batch(records)
-            log.append_as_follower(records)
-            if log.log_start_offset < start_offset:
-                log.advance_log_start(start_offset)
-                following.high_watermark = max(following.high_watermark, start_offset)
+            try:
+                log.append_as_follower(records, verified_offset=self.verified_offset, leader_epoch=self.leader_epoch)
+            finally:
+                if log.log_start_offset < start_offset:
+                    log.advance_log_start(start_offset)
+                    following.high_watermark = max(following.high_watermark, min(start_offset, log.log_end_offset))
             partition.committed_bytes.appended(log.log_end_offset, len(records))
         before = following.high_watermark
         if following.learn_high_watermark(leader_high_watermark, log_end_offset=log.log_end_offset):

@@ -20,6 +20,7 @@ from raftlog.broker.replication.hosted import HostedPartitions
 from raftlog.broker.replication.leader_responses import REQUEST_TIMEOUT_MS, LeaderResponses
 from raftlog.broker.replication.partition import Partition
 from raftlog.broker.replication.remote import RemoteLogs
+from raftlog.broker.replication.replica_reads import ReplicaReads
 from raftlog.broker.replication.set_aside import SetAside
 from raftlog.config.node import Settings
 from raftlog.core.replication.fetch_sessions import EPOCH_MAX, FINAL_EPOCH, INITIAL_EPOCH, NO_SESSION, PARTITIONS_PER_FETCH_MAX, next_epoch
@@ -59,6 +60,7 @@ class LeaderFetcher:
         login: PeerLogin,
         throttle: Throttle,
         aside: SetAside,
+        replica_reads: ReplicaReads,
         on_storage_error: Callable[[Partition, Exception], object],
     ) -> None:
         self._environment = environment
@@ -68,7 +70,9 @@ class LeaderFetcher:
         self._login = login
         self._throttle = throttle
         self._on_storage_error = on_storage_error
-        self._responses = LeaderResponses(settings, self, aside, own_id=hosted.node_id, leader=leader, on_storage_error=on_storage_error)
+        self._responses = LeaderResponses(
+            settings, self, aside, replica_reads, own_id=hosted.node_id, leader=leader, on_storage_error=on_storage_error
+        )
         self._followed: dict[TopicId, dict[int, FollowedPartition]] = {}
         self._unreported: dict[FollowedPartition, None] = {}  # Their log end is not known to the leader's fetch session yet.
         self._unsettled: dict[FollowedPartition, None] = {}  # They have records that must be on disk before the next fetch.

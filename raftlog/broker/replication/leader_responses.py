@@ -11,15 +11,28 @@ from raftlog.broker.replication.followed_partition import FollowedPartition, Sta
 from raftlog.broker.replication.partition import Partition
 from raftlog.broker.replication.reads import EARLIEST_LOCAL_TIMESTAMP_MS, EARLIEST_TIMESTAMP_MS, LATEST_TIMESTAMP_MS
 from raftlog.broker.replication.remote import RemoteLogs, require_archive
+from raftlog.broker.replication.replica_reads import ReplicaReads
 from raftlog.broker.replication.set_aside import SetAside
 from raftlog.config.node import Settings
 from raftlog.core.replication.follower import OutOfRange, repair_out_of_range, truncation_offset
 from raftlog.environment import in_memory
-from raftlog.errors import ApiError, CorruptMessage, ErrorCode, FilesHeld, InvalidRecord, KafkaStorageError, RaftlogError, StorageError
+from raftlog.errors import (
+    ApiError,
+    CorruptMessage,
+    ErrorCode,
+    FilesHeld,
+    InvalidRecord,
+    KafkaStorageError,
+    RaftlogError,
+    StorageError,
+    UnsupportedForMessageFormat,
+)
 from raftlog.ids import LeaderEpoch, NodeId, Offset
 from raftlog.network.peers import PeerConnection
 from raftlog.protocol.apis import ApiKey
 from raftlog.protocol.fetch import FetchedPartition
+from raftlog.storage.appending import UnverifiedBatch
+from raftlog.storage.segments import OFFSET_MAX
 
 REQUEST_TIMEOUT_MS: Final = 30_000  # Longer than a fetch may wait at the leader. Kafka's replica.socket.timeout.ms.
 
@@ -57,12 +70,14 @@ class LeaderResponses:
         settings: Settings,
         fetcher: Fetcher,
         aside: SetAside,
+        replica_reads: ReplicaReads,
         *,
         own_id: NodeId,
         leader: NodeId,
         on_storage_error: Callable[[Partition, Exception], object],
     ) -> None:
         self._aside = aside
+        self._replica_reads = replica_reads
         self._settings = settings
         self._fetcher = fetcher
         self._own_id = own_id
@@ -95,13 +110,27 @@ class LeaderResponses:
             self._begin_repair(followed, partial(self._start_at, followed, start.offset))
         except (KafkaStorageError, StorageError) as error:
             self._on_storage_error(partition, error)
-        except (CorruptMessage, InvalidRecord) as error:
+        except UnverifiedBatch:
+            self._begin_repair(followed, partial(self._verify, followed))
+        except (CorruptMessage, InvalidRecord, UnsupportedForMessageFormat) as error:
             logger.error("%s: node %d sent damaged records for offset %d: %s", partition.name, self._leader, partition.log.log_end_offset, error)
-            self._fetcher.back_off(followed)
+            self._begin_repair(followed, partial(self._verify, followed, is_damaged=True))
         except (ApiError, FilesHeld) as error:
             if followed.is_current():  # Otherwise the partition has a new leader epoch, which the fetcher learns in a moment.
                 logger.info("%s: %s", partition.name, error)
             self._fetcher.back_off(followed)
+
+    async def _verify(self, followed: FollowedPartition, *, is_damaged: bool = False) -> None:
+        """Let the leader check its next batches. If they are damaged, it repairs them, or hands the partition over."""
+        offset = followed.partition.log.log_end_offset
+        if is_damaged or offset < followed.verified_offset:  # The same request would get the same batches.
+            self._fetcher.back_off(followed)
+        if not self._replica_reads.can_ask(self._leader):
+            followed.verified_offset = OFFSET_MAX  # Apache Kafka and earlier releases can't check. Their gaps count as valid.
+            return
+        found = await self._replica_reads.read(self._leader, followed.partition, range(offset, OFFSET_MAX), is_check_only=True)
+        _check(found.error_code)
+        followed.verified_offset = found.next_offset
 
     def _is_unconfirmed(self, partition: Partition, leader_start_offset: Offset) -> bool:
         """True if the leader has nothing to compare this log with, and may never have had its records."""

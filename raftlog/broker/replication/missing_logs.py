@@ -15,25 +15,28 @@ from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from typing import Final
 
 from raftlog.background import OccasionalWork
+from raftlog.broker.replication import lost_segments
 from raftlog.broker.replication.directory_assignments import Replica
 from raftlog.broker.replication.hosted import HostedPartitions
-from raftlog.broker.replication.set_aside import SetAside
 from raftlog.config.node import Settings
 from raftlog.config.topic import TopicConfig
 from raftlog.core.metadata.features import LOG_REPORTS_FEATURE
 from raftlog.core.metadata.image import Broker, MetadataImage
 from raftlog.core.metadata.image import Partition as PartitionImage
+from raftlog.errors import KafkaStorageError, StorageError
 from raftlog.ids import DIRECTORY_LOST, NO_NODE, NO_UUID, RESERVED_UUIDS_MAX, DirectoryId, TopicId, TopicPartition
 from raftlog.slices import in_slices
 from raftlog.storage.directory import LogDirectory
 from raftlog.storage.inventory import accept_command
 from raftlog.storage.log import Log
 from raftlog.storage.manager import LogManager
+from raftlog.storage.segment_counts import first_offset_in
 
 ACCEPTANCE_POLL_MS: Final = 500
 BLOCKED_POLLS: Final = 6  # Then the controller hears of a blocked replica. A virus scanner takes less time.
 PARTITIONS_PER_STEP: Final = 100
 NAMED_MAX: Final = 3
+FLIPPED_BITS_MAX: Final = 12  # Two characters of an id. Two random ids differ in about 60 bits.
 
 logger = logging.getLogger(__name__)
 
@@ -70,13 +73,14 @@ class MissingLogs(OccasionalWork):
         ):
             self.wake()  # It is saved at once: after this process has registered, the next one can't notice it any more.
 
-    async def take_stock(self, image: MetadataImage, settings: Settings, aside: SetAside) -> None:
+    async def take_stock(self, image: MetadataImage, settings: Settings) -> None:
         """Compare the directories with the metadata, before any replica gets its role. `image` has the registration of this process."""
         copies = [directory for directory in self._logs.online if directory in self._standing.old_copies]
         for directory in copies:
             logger.warning("log directory %s is an old copy: its replicas do not lead before they have caught up", directory.path)
         had_holes = any(directory.holed for directory in self._logs.directories)
-        self._judge_holes(image, settings, aside)
+        for directory in self._logs.online:
+            await self._judge_logs(directory, image, settings, is_old_copy=directory in copies)
         gone: list[TopicPartition] = []
         await in_slices(self._compare(image, copies, gone))
         if self._standing.is_accepted():
@@ -86,21 +90,41 @@ class MissingLogs(OccasionalWork):
             self._standing.old_copies.clear()
         await self._standing.save()
 
-    def _judge_holes(self, image: MetadataImage, settings: Settings, aside: SetAside) -> None:
-        """A log from which somebody has removed segments counts as gone: as a leader, it would make the other replicas lose them, too."""
-        for directory in self._logs.online:
-            holed, directory.holed = directory.holed, {}
-            for name in holed if self._was_ours else ():
-                state, log = image.partition(name), directory.logs.get(name)
-                if state is None or log is None or self._node_id not in state.replicas:
-                    continue
-                if TopicConfig.resolve(settings, image.topic_configs(name.topic)).compacts:
-                    continue
-                if len(state.replicas) == 1:
-                    logger.error("%s: segments were removed from %s, and there is no other replica: their records are lost", name, log.directory)
-                else:
-                    aside.keep_whole(directory, log, "segments were removed from this log while the node was stopped")
-                    directory.vanished[name] = 0
+    async def _judge_logs(self, directory: LogDirectory, image: MetadataImage, settings: Settings, *, is_old_copy: bool) -> None:
+        """Close the offsets to readers that the logs of a directory have lost while the node was stopped."""
+        for number, (name, log) in enumerate(list(directory.logs.items()), 1):
+            if number % PARTITIONS_PER_STEP == 0:
+                await asyncio.sleep(0)
+            state = image.partition(name)
+            if state is None or self._node_id not in state.replicas or directory.failure is not None:
+                continue
+            topic_id = image.topics[name.topic].topic_id
+            has_news = is_old_copy or name in directory.holed or name in directory.former_ends or log.earliest_offset < log.log_start_offset
+            try:
+                if 0 < (log.topic_id.int ^ topic_id.int).bit_count() <= FLIPPED_BITS_MAX and log.topic_id.int >= RESERVED_UUIDS_MAX:
+                    log.restore_topic_id(topic_id)
+                if has_news and log.topic_id == topic_id:
+                    config = TopicConfig.resolve(settings, image.topic_configs(name.topic))
+                    await self._judge_log(directory, log, config, is_old_copy=is_old_copy, is_only_replica=len(state.replicas) == 1)
+            except (StorageError, KafkaStorageError) as error:
+                directory.fail(error)
+        directory.holed = {}
+
+    async def _judge_log(self, directory: LogDirectory, log: Log, config: TopicConfig, *, is_old_copy: bool, is_only_replica: bool) -> None:
+        name, environment = log.topic_partition, self._logs.environment
+        # Only this release keeps the checkpoints exact enough for the following.
+        if self._was_ours and name in directory.holed and not config.compacts:
+            lost_segments.close_lost_middle(log)
+            await lost_segments.close_lost_start(
+                log, environment, start_offset=first_offset_in(directory.holed[name]), is_only_replica=is_only_replica
+            )
+        elif self._was_ours and config.compacts and directory.was_closed_cleanly:
+            await lost_segments.close_lost_start(log, environment, start_offset=log.earliest_offset, is_only_replica=is_only_replica)
+        if is_only_replica and name in directory.former_ends:
+            await lost_segments.close_lost_end(log, environment, end_offset=directory.former_ends[name])
+        if is_old_copy and not is_only_replica:
+            await lost_segments.close_outdated(log, config)
+        await log.save_damage()
 
     def _compare(self, image: MetadataImage, copies: Sequence[LogDirectory], gone: list[TopicPartition]) -> Generator[None]:
         for number, (name, state) in enumerate(self._replicas(image), 1):

@@ -265,6 +265,7 @@ class DirectoryMoves(OccasionalWork):
             records = log.read(start_offset, **what)
             if records is None:
                 records = await log.read_cold(start_offset, **what)
+            await log.check(records, start_offset=start_offset, end_offset=what["end_offset"])
         except OffsetOutOfRange:
             await asyncio.sleep(0)
             return None

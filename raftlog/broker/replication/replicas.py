@@ -37,6 +37,7 @@ from raftlog.broker.replication.reads import (
     TimestampedOffset,
 )
 from raftlog.broker.replication.remote import RemoteLogs, require_archive
+from raftlog.broker.replication.replica_reads import ReplicaReads
 from raftlog.broker.replication.roles import OnElected, OnFollows, OnResigned, ReplicaRoles
 from raftlog.broker.replication.set_aside import SetAside
 from raftlog.broker.replication.throttles import ReplicationThrottles
@@ -53,6 +54,7 @@ from raftlog.errors import (
     KafkaStorageError,
     NotLeaderOrFollower,
     OutOfOrderSequenceNumber,
+    RecordsDamaged,
     StorageError,
     StoreError,
 )
@@ -126,7 +128,10 @@ class ReplicaManager:
         self._requests = FetchRequests(environment, self._fetch_service, slots_max=settings.max_incremental_fetch_session_cache_slots)
         self.login = PeerLogin(settings, settings.inter_broker_listener_name)  # The login for connections to leaders.
         self.aside = SetAside(environment, logs, self._hosted, lambda: self._settings, self.login)
-        self._leaders = FollowedLeaders(environment, settings, self._hosted, self.login, self._throttles.following, self.aside, self.storage_failed)
+        self.replica_reads = ReplicaReads(environment.network, self._hosted, lambda: self._settings, self.login)
+        self._leaders = FollowedLeaders(
+            environment, settings, self._hosted, self.login, self._throttles.following, self.aside, self.replica_reads, self.storage_failed
+        )
         self._syncs = DiskSyncs(self._synced, self.storage_failed)
         self.disks = DiskWatch(environment, settings, logs.directories)
         self.resignation = Resignation(self.disks, self._hosted)
@@ -155,6 +160,10 @@ class ReplicaManager:
     def set_isolation_check(self, is_cut_off: Callable[[], bool]) -> None:
         """While `is_cut_off()` is True, an offset after the log end is not an error: a new leader may have it."""
         self._fetch_service.is_cut_off = is_cut_off
+
+    @property
+    def partitions(self) -> HostedPartitions:
+        return self._hosted
 
     @property
     def remote(self) -> RemoteLogs | None:
@@ -187,6 +196,7 @@ class ReplicaManager:
         self._syncs.cancel()
         await self.wait_until_created()
         await self._leaders.close()
+        self.replica_reads.close()
         await self._isr_changes.close()
         await self.reports.close()
         await self.missing.close()
@@ -210,6 +220,7 @@ class ReplicaManager:
         self._disk_failed = True
         self._roles.abandon()
         self._leaders.abandon()
+        self.replica_reads.close()
         self._isr_changes.abandon()
         self.reports.abandon()
         self.moves.abandon()
@@ -628,9 +639,11 @@ class ReplicaManager:
         for partition in list(self._hosted):
             try:
                 if self._hosted.by_name.get(partition.name) is partition:
-                    await partition.log.segments.check_expired(now_ms)
+                    await partition.log.segments.check_expired(now_ms, partition.log.check_newest)
                 if self._hosted.by_name.get(partition.name) is partition and partition.delete_old_segments(now_ms):
                     self._leaders.log_start_moved(partition)
+            except RecordsDamaged:
+                pass  # The repair comes first.
             except (StorageError, KafkaStorageError) as error:
                 self.storage_failed(partition, error)
             await asyncio.sleep(0)  # One partition at a time: a thousand of them must not hold the loop.

@@ -28,7 +28,16 @@ from raftlog.core.coordinators.share.records import SharePartition
 from raftlog.core.coordinators.share.shard import StateWrite, StoredState
 from raftlog.core.sharing.records_in_flight import Acknowledged, Acknowledgement, Acquired, DeadLetters, Range, RecordsInFlight, StoredBatch
 from raftlog.environment import Clock, Timer, in_memory
-from raftlog.errors import ApiError, CoordinatorNotAvailable, ErrorCode, KafkaStorageError, NotLeaderOrFollower, OffsetNotAvailable, StorageError
+from raftlog.errors import (
+    ApiError,
+    CoordinatorNotAvailable,
+    ErrorCode,
+    KafkaStorageError,
+    NotLeaderOrFollower,
+    OffsetNotAvailable,
+    RecordsDamaged,
+    StorageError,
+)
 from raftlog.ids import Offset
 from raftlog.protocol.batches import parse_header
 
@@ -298,7 +307,10 @@ class SharePartitionLeader:
         log, start = self.partition.log, -1 if self.records is None else self.records.start
         if not log.log_start_offset <= start < self.partition.high_watermark:
             return 0
-        found = log.read(start, size_bytes_max=1, end_offset=self.partition.high_watermark, minimum_one_batch=True)
+        try:
+            found = log.read(start, size_bytes_max=1, end_offset=self.partition.high_watermark, minimum_one_batch=True)
+        except RecordsDamaged:
+            return 0
         return max(self._clock.wall_ms() - parse_header(found).largest_known_ms, 0) if found else 0
 
     # --- Acknowledging ---

@@ -1,8 +1,18 @@
-"""Kafka's checkpoint files: the version, the number of entries, then one entry a line with spaces between its fields."""
+"""Kafka's checkpoint files: the version, the number of entries, then one entry a line with spaces between its fields.
+
+A checkpoint on a node's disk also has a checksum: 32 blanks and tabs at the end of its first entry, for the
+bits of the CRC-32 of the text without them. Apache Kafka and earlier releases ignore white space there. When
+they write the file, they leave it out, so a checksum is never out of date.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from typing import Final
+from zlib import crc32
+
+_BITS_AS_SPACE: Final = str.maketrans("01", " \t")
+_CHECKSUM_CHARACTERS: Final = 32
 
 
 def format_checkpoint(entries: Iterable[tuple[object, ...]]) -> str:
@@ -14,6 +24,25 @@ def format_lines(lines: Sequence[str]) -> str:
     return "\n".join(("0", str(len(lines)), *lines, ""))
 
 
+def with_checksum(text: str) -> str:
+    """Return a checkpoint with its checksum. One without entries needs none."""
+    parts = text.split("\n", 3)
+    if len(parts) < 4:
+        return text
+    parts[2] += f"{crc32(text.encode()):032b}".translate(_BITS_AS_SPACE)
+    return "\n".join(parts)
+
+
+def _require_checksum(text: str) -> None:
+    """Raise ValueError if the text has a checksum, and it is wrong."""
+    parts = text.split("\n", 3)
+    if len(parts) < 3 or not parts[2].endswith((" ", "\t")):
+        return
+    parts[2] = parts[2][:-_CHECKSUM_CHARACTERS]
+    if with_checksum("\n".join(parts)) != text:
+        raise ValueError("its checksum does not match")
+
+
 def parse_checkpoint(text: str) -> list[list[str]]:
     """Return the fields of each entry. As in Kafka, a file without content has no entries. Raises ValueError."""
     lines = text.splitlines()
@@ -21,4 +50,7 @@ def parse_checkpoint(text: str) -> list[list[str]]:
         return []
     if len(lines) < 2 or lines[0] != "0" or int(lines[1]) != len(lines) - 2:
         raise ValueError("it is not a complete checkpoint of version 0")
+    if not text.endswith("\n") and len(lines) > 2:
+        raise ValueError("its last entry is cut off")
+    _require_checksum(text)
     return [line.split() for line in lines[2:]]

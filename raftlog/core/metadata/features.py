@@ -28,6 +28,7 @@ MIN_ISR_CONFIG: Final = "min.insync.replicas"  # Which replicas may lead depends
 # Only in the registrations of brokers, to tell the controller about them. They never get a level.
 LOG_REPORTS_FEATURE: Final = "raftlog.log.reports"  # It reports where its logs end.
 RESIGNS_FEATURE: Final = "raftlog.resigns"  # Once it is unfenced, `want_fence` means that its disk hangs.
+REPAIR_FEATURE: Final = "raftlog.repair"  # It checks its replicas for others, and sends them intact batches.
 CASELESS_FEATURE: Final = "raftlog.caseless.disk"  # One of its disks ignores the case of file names.
 ARCHIVE_FEATURE: Final = "raftlog.archive"  # It has an archive. A controller that names it knows the rules for tiered topics.
 TIERS_NEW_TOPICS_FEATURE: Final = "raftlog.archive.new.topics"  # It has `log.remote.storage.enable`.

@@ -37,12 +37,13 @@ from raftlog.extras import install_command
 from raftlog.ids import MACHINE_CONFIG_PREFIX, TopicName
 from raftlog.network.connection import RequestContext, Response
 from raftlog.network.security.certificates import check_listeners
-from raftlog.protocol import archive_report, aside_report, health_report
+from raftlog.protocol import archive_report, aside_report, health_report, scrub_report
 from raftlog.protocol.acls import Operation, ResourceType
 from raftlog.protocol.apis import ApiKey
 from raftlog.protocol.archive_report import ArchiveReport
 from raftlog.protocol.aside_report import AsideReport
 from raftlog.protocol.messages import Fields, decode_request, decode_response, encode_request_body, encode_response
+from raftlog.protocol.scrub_report import ScrubReport
 from raftlog.server import log_levels, otlp
 from raftlog.server.authorization import guards
 from raftlog.server.authorization.access import Access
@@ -68,12 +69,14 @@ class ConfigHandlers:
         metadata: HasImage,
         set_aside: Callable[[], AsideReport] = AsideReport,
         health: Callable[[], health_report.HealthReport] = health_report.HealthReport,
+        scrub: Callable[[], ScrubReport] | None = None,
         archive: Callable[[], Awaitable[ArchiveReport]] | None = None,
     ) -> None:
         self._archive = archive
         self._dynamic = dynamic
         self._set_aside = set_aside
         self._health = health
+        self._scrub = scrub
         self._metadata = metadata
 
     @answers(Api(ApiKey.LIST_CONFIG_RESOURCES, (0, 1), needs=Operation.DESCRIBE_CONFIGS))
@@ -108,6 +111,8 @@ class ConfigHandlers:
                         result["configs"].append(_report(aside_report.CONFIG_NAME, self._set_aside().format()))
                     if health_report.CONFIG_NAME in wanted:
                         result["configs"].append(_report(health_report.CONFIG_NAME, self._health().format()))
+                    if scrub_report.CONFIG_NAME in wanted and self._scrub is not None:
+                        result["configs"].append(_report(scrub_report.CONFIG_NAME, self._scrub().format()))
                     if archive_report.CONFIG_NAME in wanted and self._archive is not None:
                         archive = archive or (await self._archive()).format()  # A request may name the broker many times.
                         result["configs"].append(_report(archive_report.CONFIG_NAME, archive))

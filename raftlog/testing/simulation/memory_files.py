@@ -119,6 +119,9 @@ class MemoryFile:
     async def read_at_cold(self, offset: int, size_bytes: int) -> bytes:
         return self.read_at(offset, size_bytes)
 
+    async def read_at_uncached(self, offset: int, size_bytes: int) -> bytes:
+        return await self.read_at_cold(offset, size_bytes)
+
     def can_lend(self) -> bool:
         return True
 

@@ -74,7 +74,7 @@ def test_a_replica_is_offline_while_a_held_log_has_its_name(tmp_path: pathlib.Pa
     async def main() -> None:
         controller = Controller()
         broker = await Broker(tmp_path, 1, controller).join(epoch=1)
-        await broker.manager.missing.take_stock(controller.image, broker.settings, broker.manager.aside)  # The node is no longer new.
+        await broker.manager.missing.take_stock(controller.image, broker.settings)  # The node is no longer new.
         controller.create_topic("t", (1,), topic_id=OTHER)
         with monkeypatch.context() as held:
             held.setattr(OsFiles, "try_rename", lambda *_: False)
@@ -99,7 +99,7 @@ def test_a_replica_is_offline_while_a_held_log_has_its_name(tmp_path: pathlib.Pa
 async def restarted(broker: Broker, tmp_path: pathlib.Path, overrides: dict[str, str] | None = None) -> Broker:
     """Start a broker that was killed, and let it compare its directories with the metadata."""
     broker = await Broker(tmp_path, 1, broker.controller, overrides).open()
-    await broker.manager.missing.take_stock(broker.controller.image, broker.settings, broker.manager.aside)
+    await broker.manager.missing.take_stock(broker.controller.image, broker.settings)
     broker.attach()
     return broker
 
@@ -112,7 +112,7 @@ def test_a_blocked_replica_needs_no_operator_after_a_restart(tmp_path: pathlib.P
     async def main() -> None:
         controller = Controller()
         broker = await Broker(tmp_path, 1, controller).join(epoch=1)
-        await broker.manager.missing.take_stock(controller.image, broker.settings, broker.manager.aside)  # The node is no longer new.
+        await broker.manager.missing.take_stock(controller.image, broker.settings)  # The node is no longer new.
         controller.create_topic("t", (1,), topic_id=OTHER)
         broker.manager.append(T0, batch("former"), acks=1, timeout_ms=0)
         former = pathlib.Path(broker.log().directory)
@@ -143,7 +143,7 @@ def test_the_held_source_of_a_move_does_not_replace_its_target(tmp_path: pathlib
     async def main() -> None:
         controller = Controller()
         broker = await Broker(tmp_path, 1, controller, dirs_in(tmp_path)).join(epoch=1)
-        await broker.manager.missing.take_stock(controller.image, broker.settings, broker.manager.aside)  # The node is no longer new.
+        await broker.manager.missing.take_stock(controller.image, broker.settings)  # The node is no longer new.
         controller.create_topic("t", (1,))
         broker.manager.append(T0, batch("before"), acks=1, timeout_ms=0)
         (a, b), rename = broker.logs.directories, OsFiles.try_rename

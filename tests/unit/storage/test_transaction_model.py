@@ -18,8 +18,8 @@ from raftlog.protocol.batches import Record, decode_batch, encode_batch, iterate
 from raftlog.protocol.control_records import ControlType, control_type_of, encode_end_marker
 from raftlog.storage.appending import AppendOrigin
 from raftlog.storage.cleaning import LogCleaning, assess
-from raftlog.storage.loading import end_marker
 from raftlog.storage.log import Log
+from raftlog.storage.markers import end_marker
 from raftlog.testing.simulation.memory_files import MemoryFiles
 
 PRODUCERS = st.integers(1, 2)

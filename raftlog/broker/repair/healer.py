@@ -1,0 +1,183 @@
+"""Repairs the damaged logs of this broker, and tries again with exponential backoff until they are whole."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Final
+
+from raftlog.background import BackgroundTasks, lasting
+from raftlog.broker.cluster.controller_channel import ControllerRequests
+from raftlog.broker.repair.hand_over import HandOver
+from raftlog.broker.repair.history import ScrubHistory
+from raftlog.broker.repair.log_repair import LogRepair
+from raftlog.broker.repair.other_copies import OtherCopies
+from raftlog.broker.replication.hosted import HostedPartitions
+from raftlog.broker.replication.partition import Partition
+from raftlog.broker.replication.replica_reads import ReplicaReads
+from raftlog.environment import Environment
+from raftlog.errors import CorruptMessage, KafkaStorageError, StorageError
+from raftlog.ids import NO_NODE, TopicPartition
+from raftlog.storage.cleaner import LogCleaner
+from raftlog.storage.manager import LogManager
+from raftlog.storage.repairs import RepairPostponed, SegmentRepairs
+from raftlog.storage.segments import EndsEarly
+
+BACKOFF_S_MIN: Final = 0.5
+BACKOFF_S_MAX: Final = 30.0
+CLEANER_POLL_S: Final = 0.05
+REPAIRS_AT_ONCE_MAX: Final = 2  # Each writes a whole segment.
+# Two replicas that are both damaged need some attempts until each has opened what the other needs.
+ATTEMPTS_UNTIL_LOST: Final = 4
+
+logger = logging.getLogger(__name__)
+
+
+@dataclass(eq=False)
+class Healing:
+    """The repair of one replica."""
+
+    obstacle: str = ""  # Why the last attempt has left damage.
+    failure_count: int = 0  # Attempts in a row that have changed nothing.
+    accepts_loss: bool = False
+    due: asyncio.Event = field(default_factory=asyncio.Event)  # The next attempt begins at once.
+    attempted: asyncio.Event = field(default_factory=asyncio.Event)
+
+
+class Healer:
+    """One task for each damaged replica. Without damage it costs nothing."""
+
+    def __init__(
+        self,
+        environment: Environment,
+        *,
+        logs: LogManager,
+        hosted: HostedPartitions,
+        cleaner: LogCleaner,
+        reads: ReplicaReads,
+        controller: ControllerRequests,
+        history: ScrubHistory,
+    ) -> None:
+        self.healings: dict[Partition, Healing] = {}
+        self._environment = environment
+        self._logs = logs
+        self._hosted = hosted
+        self._cleaner = cleaner
+        self._reads = reads
+        self._controller = controller
+        self._history = history
+        self._places = asyncio.Semaphore(REPAIRS_AT_ONCE_MAX)
+        self._background = BackgroundTasks()
+        self._is_closed = False
+
+    def wake(self, name: TopicPartition, *, accepts_loss: bool = False) -> None:
+        """Make an attempt now, if this replica has damage."""
+        partition = self._hosted.by_name.get(name)
+        if partition is None or not partition.log.damage or self._is_closed:
+            return
+        healing = self.healings.get(partition)
+        if healing is None:
+            healing = self.healings[partition] = Healing()
+            self._background.spawn(self._heal(partition, healing))
+        healing.accepts_loss |= accepts_loss
+        healing.attempted.clear()
+        healing.due.set()
+
+    async def settled(self, names: list[TopicPartition]) -> None:
+        """Return when these replicas are whole, or when more attempts would not help soon."""
+        for name in names:
+            partition = self._hosted.by_name.get(name)
+            while partition is not None and (healing := self.healings.get(partition)) is not None:
+                await healing.attempted.wait()
+                if healing.failure_count >= ATTEMPTS_UNTIL_LOST or partition.log.damage.has_no_copy:
+                    break
+                healing.attempted.clear()
+
+    def abandon(self) -> None:
+        self._is_closed = True
+        self._background.cancel()
+
+    async def close(self) -> None:
+        self.abandon()
+        await self._background.wait()
+
+    async def _heal(self, partition: Partition, healing: Healing) -> None:
+        try:
+            await lasting(partial(self._attempt_until_whole, partition, healing), f"repairing {partition.name}")
+        finally:
+            del self.healings[partition]
+            healing.attempted.set()
+
+    async def _attempt_until_whole(self, partition: Partition, healing: Healing) -> None:
+        while self._hosted.by_name.get(partition.name) is partition:
+            healing.due.clear()
+            async with self._places:
+                await self._attempt(partition, healing)
+            await self._history.save()
+            if not partition.log.damage and partition.log.damage.is_saved:
+                return
+            if not healing.due.is_set():
+                healing.attempted.set()
+            backoff_s = min(BACKOFF_S_MIN * 2 ** min(healing.failure_count, 10), BACKOFF_S_MAX)
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(backoff_s):
+                    await healing.due.wait()
+
+    async def _attempt(self, partition: Partition, healing: Healing) -> None:
+        log = partition.log
+        while self._cleaner.current is log:  # noqa: ASYNC110  It gives up its round when it sees the damage.
+            await asyncio.sleep(CLEANER_POLL_S)
+        directory = self._logs.directory_of(partition.name)
+        state = self._hosted.image.partition(partition.name)
+        if directory is None or state is None or directory.logs[partition.name] is not log:
+            return
+        if partition.leading is not None and len(state.isr) == 1:
+            log.damage.end_outdated()  # It was elected although it is old, so its records are the partition's now.
+
+        before = log.damage.ranges
+        copies = OtherCopies(partition, self._hosted, self._reads)
+        accepts_loss = healing.accepts_loss
+        repair = LogRepair(
+            partition=partition,
+            log=log,
+            directory=directory,
+            segments=SegmentRepairs(log, self._environment.files, self._environment.clock),
+            copies=copies,
+            history=self._history,
+            on_confirmed=HandOver(partition, self._hosted, self._reads, self._controller).once,
+            is_caught_up=self._hosted.node_id in state.isr or state.leader == NO_NODE,
+            accepts_loss=accepts_loss,
+        )
+        obstacles = await self._run(repair)
+        if accepts_loss and (not obstacles or healing.failure_count >= ATTEMPTS_UNTIL_LOST):
+            healing.accepts_loss = False  # The operator's word is not kept for damage that comes later.
+        self._note_result(partition, healing, [*obstacles, *copies.obstacles.values()], has_changed=log.damage.ranges != before)
+        if log.damage.ranges != before:
+            partition.wake_everybody()
+
+    async def _run(self, repair: LogRepair) -> list[str]:
+        """Return why the attempt has ended early."""
+        try:
+            await repair.run()
+        except (RepairPostponed, CorruptMessage, EndsEarly) as error:
+            return [str(error)]
+        except (StorageError, KafkaStorageError) as error:
+            self._logs.log_failed(repair.log, error)
+            return [str(error)]
+        return []
+
+    def _note_result(self, partition: Partition, healing: Healing, obstacles: list[str], *, has_changed: bool) -> None:
+        log = partition.log
+        healing.failure_count = 0 if has_changed else healing.failure_count + 1
+        healing.obstacle = "; ".join(obstacles)
+        state = self._hosted.image.partition(partition.name)
+        is_alone = state is not None and len(state.replicas) == 1
+        is_confirmed = bool(log.damage.ranges) and all(found.is_confirmed for found in log.damage.ranges)
+        had_no_copy = log.damage.has_no_copy
+        log.damage.has_no_copy = is_confirmed and not obstacles and (is_alone or healing.failure_count >= ATTEMPTS_UNTIL_LOST)
+        if log.damage.has_no_copy and not had_no_copy:
+            offsets = ", ".join(f"{found.start_offset} to {found.end_offset - 1}" for found in log.damage.ranges)
+            logger.error("%s: no intact copy of offsets %s was found, so readers stop there. Run `raftlog doctor`", partition.name, offsets)

@@ -1,0 +1,216 @@
+"""One attempt to repair one log.
+
+1. Each suspected segment is inspected. An intact one is opened again.
+2. A damaged one is written again with its intact batches. The others come from other copies.
+3. A compacted log takes no single ranges: replicas compact differently, so a mix could bring back a
+   deleted key. It is copied whole, from one replica that has no damage.
+4. When the log is whole, its producers and transactions are read again if they may be wrong.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import AsyncIterator, Awaitable, Callable
+from dataclasses import dataclass
+from typing import Final
+
+from raftlog.broker.repair.history import ScrubHistory
+from raftlog.broker.repair.other_copies import OtherCopies
+from raftlog.broker.replication.partition import Partition
+from raftlog.core.log.placeholders import Placeholder
+from raftlog.protocol.scrub_report import Outcome
+from raftlog.storage.damage.inspection import ABORTED_REASON, MISSING_REASON, Inspection
+from raftlog.storage.damage.ranges import DamagedRange
+from raftlog.storage.directory import LogDirectory
+from raftlog.storage.log import Log
+from raftlog.storage.repairs import Piece, RepairPostponed, Replacement, SegmentRepairs
+from raftlog.storage.segment import Segment
+from raftlog.storage.segment_files import ABORTED_INDEX_SUFFIX
+
+COMMIT_POLL_S: Final = 0.05
+COMMIT_POLLS: Final = 100
+COPYING_REASON: Final = "the log is being copied from another replica"
+
+logger = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True, kw_only=True)
+class LogRepair:
+    """Use it once. Each method raises RepairPostponed, StorageError and KafkaStorageError."""
+
+    partition: Partition
+    log: Log
+    directory: LogDirectory
+    segments: SegmentRepairs
+    copies: OtherCopies
+    history: ScrubHistory
+    on_confirmed: Callable[[], Awaitable[None]]  # The damage is real: a leader hands over.
+    is_caught_up: bool  # The replica is in the ISR, or the partition has no leader to catch up with.
+    accepts_loss: bool = False
+
+    async def run(self) -> None:
+        log = self.log
+        for segment in log.segments.from_offset(0):
+            if log.damage.needs_inspection(log.offsets_of(segment)) and not segment.is_removed:
+                await self._repair_segment(segment)
+        await log.save_damage()
+
+        if log.damage.ranges and self._needs_whole_copy:
+            await self.on_confirmed()
+            await self._copy_whole()
+        if log.damage.ranges and self.accepts_loss:
+            await self._accept_rest()
+
+        if not log.damage.ranges:
+            await self._replay()
+        await log.save_damage()
+
+    @property
+    def _needs_whole_copy(self) -> bool:
+        return self.log.config.compacts or self.log.damage.is_doubtful
+
+    # --- single segments ---
+
+    async def _repair_segment(self, segment: Segment) -> None:
+        log = self.log
+        offsets = log.offsets_of(segment)  # Before the inspection: it does not see later appends.
+        found = await log.inspect(segment)
+        if found is None:
+            raise RepairPostponed("the log has changed")
+        reason = found.problem or log.damage.confirmed_reason(offsets)
+
+        if found.is_layout_wrong:  # Some batch has a wrong offset, and nothing says which.
+            self._close_as_doubtful(offsets, found.problem or "")
+            log.damage.replace(offsets, ())
+            return
+        missing = found.missing
+        if found.problem is not None:
+            log.damage.confirm(offsets, found.problem)
+        if found.problem is not None or missing:
+            await self.on_confirmed()
+        if found.problem is not None or await self._has_copy(missing):
+            await self.segments.close_segment(segment)
+            offsets = log.offsets_of(segment)  # With the records that have come since the inspection.
+            missing = await self._rewrite(segment, found)
+        if found.problem is None and found.is_aborted_wrong:
+            await self._rebuild_aborted(segment)
+
+        log.damage.replace(offsets, (_missing_range(each, reason) for each in missing))
+        log.damage.keep_within(range(log.log_start_offset, log.log_end_offset))
+        if reason and not missing:
+            self._report("repaired", segment.base_offset, offsets, reason)
+
+    async def _has_copy(self, missing: list[range]) -> bool:
+        if self._needs_whole_copy:
+            return False
+        for offsets in missing:
+            start_offset = max(offsets.start, self.log.log_start_offset)
+            if start_offset >= offsets.stop or await self.copies.has_any(range(start_offset, offsets.stop)):
+                return True
+        return False
+
+    async def _rewrite(self, segment: Segment, found: Inspection) -> list[range]:
+        """Return the offsets that are still missing."""
+        how = Replacement(
+            copies=_no_copies if self._needs_whole_copy else self.copies.pieces,
+            keeps_original=found.problem is not None,
+            # A read error may pass. The only replica keeps such a file in use until the operator gives it up.
+            must_be_complete=found.is_unreadable and not self.copies.node_ids and not self.accepts_loss,
+        )
+        return await self.segments.replace(segment, how)
+
+    async def _rebuild_aborted(self, segment: Segment) -> None:
+        self.log.damage.replay_from(segment.base_offset)
+        await self._replay()
+        path = segment.path(ABORTED_INDEX_SUFFIX)
+        self.history.note_repair(self.directory, "rebuilt", path=path, reason=ABORTED_REASON, name=self.partition.name)
+
+    def _close_as_doubtful(self, offsets: range, reason: str) -> None:
+        doubtful = DamagedRange(start_offset=offsets.start, end_offset=offsets.stop, reason=reason, is_doubtful=True, is_confirmed=True)
+        self.log.damage.add(doubtful)
+        self.log.damage.replay_from(offsets.start)
+
+    # --- the whole log ---
+
+    async def _copy_whole(self) -> None:
+        log = self.log
+        if not self.is_caught_up:
+            # The leader may have removed a tombstone that this replica has not fetched yet.
+            raise RepairPostponed("the replica has to catch up with its leader first")
+        damage_end = max(found.end_offset for found in log.damage.ranges)
+        source = await self.copies.whole_replica(range(log.log_start_offset, max(damage_end, self.partition.high_watermark)))
+        if source is None:
+            return
+
+        reason = log.damage.ranges[0].reason
+        log.roll()
+        offsets = range(log.log_start_offset, log.segments.active.base_offset)
+        await self._wait_until_committed(offsets.stop)
+        # Until the last segment is replaced, the log is a mix of two replicas.
+        self._close_as_doubtful(offsets, COPYING_REASON)
+        how = Replacement(copies=self.copies.only_from(source).pieces, is_copied_whole=True, keeps_original=False)
+        offset = offsets.start
+        while offset < offsets.stop:
+            segment = log.segments.holding(offset)
+            await self.segments.close_segment(segment)
+            await self.segments.replace(segment, how)
+            offset = log.offsets_of(log.segments.holding(offset)).stop
+
+        await self._replay()
+        log.damage.replace(offsets, ())
+        log.damage.end_doubt()
+        log.purge_count += 1  # Coordinators that have read a part of the old log begin again.
+        await self.directory.forget_cleaned(self.partition.name)
+        self._report("repaired", offsets.start, offsets, f"{reason}; the log was copied from broker {source}")
+
+    async def _wait_until_committed(self, offset: int) -> None:
+        for _ in range(COMMIT_POLLS):
+            if self.partition.high_watermark >= offset:
+                return
+            await asyncio.sleep(COMMIT_POLL_S)
+        raise RepairPostponed(f"the records up to offset {offset} are not committed yet")
+
+    async def _accept_rest(self) -> None:
+        """Open what no copy has repaired. Missing offsets stay without records, and doubtful ones keep theirs."""
+        log = self.log
+        given_up = log.damage.ranges
+        how = Replacement(copies=_no_copies, unfound=Placeholder.LOST, keeps_original=False)
+        for segment in log.segments.from_offset(0):
+            offsets = log.offsets_of(segment)
+            if not any(found.overlaps(offsets) for found in given_up):
+                continue
+            found = await log.inspect(segment)
+            if found is None:
+                raise RepairPostponed("the log has changed")
+            if found.problem is not None or found.missing:
+                await self.segments.close_segment(segment)
+                await self.segments.replace(segment, how)
+            log.damage.replace(offsets, ())
+        await self._replay()
+        log.damage.end_doubt()
+        for lost in given_up:
+            self._report("lost", lost.start_offset, range(lost.start_offset, lost.end_offset), lost.reason)
+
+    async def _replay(self) -> None:
+        log = self.log
+        if log.damage.replay_offset is None:
+            return
+        if not await log.replay_from(log.damage.replay_offset):
+            raise RepairPostponed("the log has changed")
+        log.damage.replay_offset = None
+
+    def _report(self, outcome: Outcome, offset: int, offsets: range, reason: str) -> None:
+        path = self.log.segments.holding(offset).path()
+        verb = "are repaired" if outcome == "repaired" else "are given up, at the operator's request"
+        logger.warning("%s: offsets %d to %d %s: %s", self.partition.name, offsets.start, offsets.stop - 1, verb, reason)
+        self.history.note_repair(self.directory, outcome, path=path, reason=reason, name=self.partition.name, offsets=offsets)
+
+
+def _missing_range(offsets: range, reason: str | None) -> DamagedRange:
+    return DamagedRange(start_offset=offsets.start, end_offset=offsets.stop, reason=reason or MISSING_REASON, is_confirmed=True)
+
+
+async def _no_copies(offsets: range) -> AsyncIterator[Piece]:
+    if offsets:
+        yield offsets

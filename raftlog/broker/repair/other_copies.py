@@ -1,0 +1,188 @@
+"""Gets intact, committed batches of one partition from its other replicas and from the archive.
+
+A copy counts only if it has the same topic id, and the same leader epoch at the last offset that it
+sends. Logs that agree in the epoch of an offset have had the same records up to there.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Iterator
+from typing import Final
+
+from raftlog.broker.replication.hosted import HostedPartitions
+from raftlog.broker.replication.partition import Partition
+from raftlog.broker.replication.replica_reads import ReplicaRead, ReplicaReads
+from raftlog.core.log.placeholders import stands_for_damage
+from raftlog.environment import Buffer
+from raftlog.errors import CorruptMessage, ErrorCode, RaftlogError
+from raftlog.ids import NodeId, Offset
+from raftlog.protocol.batches import verify
+from raftlog.storage.damage.inspection import has_known_epoch
+from raftlog.storage.damage.salvage import BATCH_BYTES_MAX, Salvaged
+from raftlog.storage.repairs import Piece, RepairPostponed
+
+ARCHIVE_READ_BYTES: Final = 256 * 1024
+
+# With these errors, a replica says that it does not have the offsets. With others, it may still have them.
+_LACKS: Final = frozenset({ErrorCode.corrupt_message, ErrorCode.kafka_storage_error, ErrorCode.offset_out_of_range})
+
+
+class OtherCopies:
+    """The sources of one attempt to repair a log."""
+
+    def __init__(self, partition: Partition, hosted: HostedPartitions, reads: ReplicaReads) -> None:
+        self.obstacles: dict[NodeId | None, str] = {}  # Why a replica, or the archive (None), may still have a copy.
+        self._partition = partition
+        self._hosted = hosted
+        self._reads = reads
+        state = hosted.image.partition(partition.name)
+        replicas = () if state is None else sorted(state.replicas, key=lambda node_id: node_id not in state.isr)
+        self.node_ids = [node_id for node_id in replicas if node_id != hosted.node_id]
+
+    # --- ranges of a log that is not compacted ---
+
+    async def pieces(self, offsets: range) -> AsyncIterator[Piece]:
+        """Yield the batches of these offsets from whichever copy has them, and the offsets that none has."""
+        offset: Offset = offsets.start
+        while offset < offsets.stop:
+            batches, next_offset = await self._first_copy(range(offset, offsets.stop))
+            if batches is None:
+                yield range(offset, next_offset)
+            for batch in batches or ():
+                yield batch
+            offset = next_offset
+
+    async def has_any(self, offsets: range) -> bool:
+        async for piece in self.pieces(offsets):
+            if isinstance(piece, Salvaged):
+                return True
+        return False
+
+    async def _first_copy(self, offsets: range) -> tuple[list[Salvaged] | None, Offset]:
+        """Return the first batches and the offset after them; or None and the next offset that a copy may have."""
+        next_offset = offsets.stop
+        for node_id in self.node_ids:
+            found = await self._ask(node_id, offsets)
+            if found is None:
+                continue
+            if found.error_code == ErrorCode.none and (batches := self._batches_of(node_id, found)) is not None:
+                return batches, found.next_offset
+            if found.error_code in _LACKS and found.next_offset > offsets.start:
+                next_offset = min(next_offset, found.next_offset)
+        if archived := await self._from_archive(offsets):
+            return archived, archived[-1].header.end_offset
+        return None, next_offset
+
+    async def _from_archive(self, offsets: range) -> list[Salvaged]:
+        remote, partition = self._hosted.remote, self._partition
+        if remote is None or not partition.log.config.remote_storage_enable or None in self.obstacles:
+            return []
+        try:
+            end_offset = min(await remote.copied_end(partition) or 0, offsets.stop)
+            found = await remote.read(
+                partition,
+                offsets.start,
+                size_bytes_max=ARCHIVE_READ_BYTES,
+                batch_bytes_max=BATCH_BYTES_MAX,
+                end_offset=end_offset,
+                is_committed=False,
+            )
+            return list(self._without_gaps(found.batches, offsets.start))
+        except RaftlogError as error:
+            self.obstacles[None] = f"the archive can't be read: {error}"
+            return []
+
+    def _without_gaps(self, batches: Buffer, offset: Offset) -> Iterator[Salvaged]:
+        """Yield the batches up to the first gap. A reader of the archive skips placeholders, so a gap there proves nothing."""
+        for batch in _verified(batches):
+            header = batch.header
+            if header.base_offset > offset or stands_for_damage(header) or not has_known_epoch(header, self._partition.log.epochs):
+                return
+            offset = header.end_offset
+            yield batch
+
+    # --- a whole log ---
+
+    async def whole_replica(self, offsets: range) -> NodeId | None:
+        """Return a replica that has just checked all these offsets, and knows of no damage. Return None if there is none."""
+        for node_id in self.node_ids:
+            offset = offsets.start
+            while offset < offsets.stop:
+                found = await self._ask(node_id, range(offset, offsets.stop), is_check_only=True)
+                if found is None or found.error_code != ErrorCode.none or not found.is_whole:
+                    break
+                offset = found.next_offset
+            else:
+                return node_id
+        return None
+
+    async def _ask(self, node_id: NodeId, offsets: range, *, is_check_only: bool = False) -> ReplicaRead | None:
+        """Return None if the replica can't answer. It is not asked again in this attempt."""
+        if node_id in self.obstacles:
+            return None
+        if not self._reads.can_ask(node_id):
+            self.obstacles[node_id] = f"broker {node_id} is not registered, or runs Apache Kafka or an earlier release"
+            return None
+        try:
+            found = await self._reads.read(node_id, self._partition, offsets, is_check_only=is_check_only)
+        except RaftlogError as error:
+            self.obstacles[node_id] = f"broker {node_id} does not answer: {error}"
+            return None
+        if found.error_code != ErrorCode.none and found.error_code not in _LACKS:
+            self.obstacles[node_id] = f"broker {node_id} does not have offset {offsets.start} yet ({found.error_code.name})"
+            return None
+        return found
+
+    def _batches_of(self, node_id: NodeId, found: ReplicaRead) -> list[Salvaged] | None:
+        """Return None if the response is no copy of this log's records."""
+        if found.last_epoch != self._partition.log.epochs.epoch_at(found.next_offset - 1):
+            self.obstacles[node_id] = f"broker {node_id} has another leader epoch at offset {found.next_offset - 1}"
+            return None
+        try:
+            return list(_verified(found.records))
+        except CorruptMessage as error:
+            self.obstacles[node_id] = f"the records of broker {node_id} were damaged on their way: {error}"
+            return None
+
+    def only_from(self, node_id: NodeId) -> WholeCopy:
+        return WholeCopy(self, node_id)
+
+    async def read_from(self, node_id: NodeId, offsets: range) -> tuple[list[Salvaged], ReplicaRead]:
+        """Return the first batches of one replica, and its response. Raises RepairPostponed."""
+        found = await self._ask(node_id, offsets)
+        batches = self._batches_of(node_id, found) if found is not None and found.error_code == ErrorCode.none else None
+        if found is None or batches is None:
+            raise RepairPostponed(self.obstacles.get(node_id, f"broker {node_id} lacks offset {offsets.start}"))
+        return batches, found
+
+
+class WholeCopy:
+    """Reads a compacted log from one replica, from its start on."""
+
+    def __init__(self, copies: OtherCopies, node_id: NodeId) -> None:
+        self._copies = copies
+        self._node_id = node_id
+        self._purge_count: int | None = None
+
+    async def pieces(self, offsets: range) -> AsyncIterator[Piece]:
+        """Yield the batches of these offsets. Raises RepairPostponed."""
+        offset: Offset = offsets.start
+        while offset < offsets.stop:
+            batches, response = await self._copies.read_from(self._node_id, range(offset, offsets.stop))
+            # A value may be copied already, while the tombstone after it is gone now.
+            if self._purge_count not in (None, response.purge_count):
+                raise RepairPostponed(f"broker {self._node_id} has removed tombstones during the copy")
+            self._purge_count = response.purge_count
+            for batch in batches:
+                yield batch
+            offset = response.next_offset
+
+
+def _verified(batches: Buffer) -> Iterator[Salvaged]:
+    """Raises CorruptMessage."""
+    view = memoryview(batches)
+    position = 0
+    while position < len(view):
+        header = verify(view, position)
+        yield Salvaged(header, view[position : position + header.size_bytes])
+        position += header.size_bytes

@@ -1,0 +1,92 @@
+"""Answers another replica that wants intact batches of this one, or wants them checked (RaftlogReadReplica)."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from raftlog.broker.replication.partition import Partition
+from raftlog.broker.replication.replica_reads import ReplicaRead
+from raftlog.core.log.placeholders import stands_for_damage
+from raftlog.errors import ErrorCode, OffsetOutOfRange, RecordsDamaged, RecordsLost
+from raftlog.ids import Offset
+from raftlog.protocol.batches import iterate_headers
+from raftlog.storage.log import Log
+
+READ_BYTES: Final = 256 * 1024  # The headers of the smallest batches take 3 ms.
+
+
+async def answer(partition: Partition, offsets: range, *, is_check_only: bool) -> ReplicaRead:
+    """Return the first batches of these offsets, or how far this replica lacks them. Raises KafkaStorageError."""
+    log = partition.log
+    purge_count = log.purge_count
+    try:
+        if is_check_only:
+            next_offset, records = await _check(log, offsets.start), b""
+        else:
+            next_offset, records = await _read(partition, offsets)
+    except _Lost as lost:
+        return _refusal(log, RecordsLost.code, lost.end_offset)
+    except RecordsDamaged as error:
+        return _refusal(log, error.code, _end_of_damage(log, offsets.start))
+    except OffsetOutOfRange as error:
+        next_offset = log.log_start_offset if offsets.start < log.log_start_offset else offsets.stop
+        return _refusal(log, error.code, next_offset)
+    if next_offset <= offsets.start or partition.log is not log or log.purge_count != purge_count:
+        return _refusal(log, ErrorCode.offset_not_available, offsets.stop)
+    return ReplicaRead(
+        error_code=ErrorCode.none,
+        next_offset=next_offset,
+        last_epoch=log.epochs.epoch_at(next_offset - 1),
+        purge_count=purge_count,
+        is_whole=not log.damage,
+        records=records,
+    )
+
+
+def _refusal(log: Log, code: ErrorCode, next_offset: Offset) -> ReplicaRead:
+    return ReplicaRead(error_code=code, next_offset=next_offset, is_whole=not log.damage)
+
+
+def _end_of_damage(log: Log, offset: Offset) -> Offset:
+    ends = (found.end_offset for found in log.damage.ranges if found.start_offset <= offset < found.end_offset)
+    return max(ends, default=log.offsets_of(log.segments.holding(offset)).stop)
+
+
+async def _check(log: Log, offset: Offset) -> Offset:
+    """Check the batches from `offset` on, and return how far they are intact."""
+    segment = log.segments.holding(offset)
+    segment.gaps_checked_ms = None  # The other replica has just met a gap, so an earlier inspection proves nothing.
+    batches = await log.read_checked(offset, size_bytes_max=READ_BYTES, end_offset=log.log_end_offset, minimum_one_batch=True)
+    next_offset = max((header.end_offset for _, header in iterate_headers(batches)), default=offset)
+    if segment.gaps_checked_ms is not None and segment is not log.segments.active and not segment.is_removed:
+        return max(next_offset, log.offsets_of(segment).stop)  # The read has inspected the whole segment.
+    return next_offset
+
+
+async def _read(partition: Partition, offsets: range) -> tuple[Offset, bytes]:
+    """Return the offset after the first committed batches of a range, and these batches."""
+    log = partition.log
+    rewind_count = partition.rewind_count
+    batches = await log.read_checked(offsets.start, size_bytes_max=READ_BYTES, end_offset=partition.high_watermark, minimum_one_batch=True)
+    if partition.rewind_count != rewind_count:
+        return offsets.start, b""
+    next_offset = offsets.start
+    size_bytes = 0
+    for position, header in iterate_headers(batches):
+        if header.base_offset >= offsets.stop:
+            next_offset = offsets.stop  # Compaction has removed the rest.
+            break
+        if stands_for_damage(header):
+            if not size_bytes:
+                raise _Lost(header.end_offset)
+            break
+        next_offset = header.end_offset
+        size_bytes = position + header.size_bytes
+    return min(next_offset, offsets.stop), bytes(batches[:size_bytes])
+
+
+class _Lost(Exception):
+    """The operator has accepted the loss of the records up to `end_offset`."""
+
+    def __init__(self, end_offset: Offset) -> None:
+        self.end_offset = end_offset

@@ -1,0 +1,286 @@
+"""Reads all files of this broker, to find damage before a reader needs them.
+
+A regular scrub reads at a limited rate, and continues where it was after a restart. One that the
+operator asks for interrupts it, and reads at full speed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections import deque
+from collections.abc import Awaitable, Callable, Iterable
+from dataclasses import dataclass
+from typing import Final
+
+from raftlog.background import lasting
+from raftlog.broker.repair.healer import Healer
+from raftlog.broker.repair.history import ScrubHistory, ScrubPosition
+from raftlog.broker.replication.hosted import HostedPartitions
+from raftlog.broker.replication.partition import Partition
+from raftlog.config.node import Settings
+from raftlog.environment import Environment
+from raftlog.errors import KafkaStorageError, StorageError
+from raftlog.ids import Offset, TopicPartition
+from raftlog.storage.checkpoints import RebuiltFile
+from raftlog.storage.damage.ranges import kept_since_ms
+from raftlog.storage.directory import LogDirectory
+from raftlog.storage.log import Log
+from raftlog.storage.manager import LogManager
+from raftlog.storage.segment import Segment
+
+LOOK_INTERVAL_MS: Final = 600_000  # Between two looks whether a scrub is due. So none begins while a node warms up.
+SAVE_INTERVAL_MS: Final = 10_000  # A restart repeats at most this much of a scrub, and one segment.
+KEPT_MS: Final = 7 * 86_400_000  # Damaged files are deleted this long after their repair.
+LOG_COST_BYTES: Final = 64 * 1024  # What the small files of a log count as, for the rate.
+
+logger = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True)
+class Selection:
+    """The partitions of a request."""
+
+    topic: str = ""  # Empty: all.
+    partition: int = -1  # -1: all.
+
+    def has(self, name: TopicPartition) -> bool:
+        return self.topic in ("", name.topic) and self.partition in (-1, name.partition)
+
+
+class _Interrupted(Exception):
+    """The operator has asked for a scrub."""
+
+
+class Scrubber:
+    """One task for all log directories."""
+
+    def __init__(
+        self,
+        environment: Environment,
+        settings: Callable[[], Settings],
+        *,
+        logs: LogManager,
+        hosted: HostedPartitions,
+        healer: Healer,
+        history: ScrubHistory,
+    ) -> None:
+        self.checked_bytes = 0  # Of the running scrub, or the last one.
+        self.total_bytes = 0
+        self.read_bytes = 0  # Since this process started.
+        self.is_running = False
+        self.finished_number = 0
+        self.check_node_files: Callable[[], Awaitable[Iterable[RebuiltFile]]] | None = None  # Those that belong to no partition.
+        self._files = environment.files
+        self._clock = environment.clock
+        self._settings = settings
+        self._logs = logs
+        self._hosted = hosted
+        self._healer = healer
+        self._history = history
+        self._requests: deque[Selection] = deque()
+        self._requested = asyncio.Event()
+        self._is_regular = False
+        self._next_read_s = 0.0  # In the loop's time.
+        self._saved_ms = 0
+        self._task: asyncio.Task[None] | None = None
+
+    def start(self) -> None:
+        self._task = asyncio.get_running_loop().create_task(lasting(self._run, "the scrub"))
+
+    def request(self, selection: Selection) -> int:
+        """Scrub these partitions next. Return the `finished_number` from which on that is done."""
+        waiting = list(self._requests)[1:]  # The first one may have begun, and may have passed new damage.
+        if selection not in waiting:
+            self._requests.append(selection)
+        self._requested.set()
+        return self.finished_number + len(self._requests)
+
+    def abandon(self) -> None:
+        if self._task is not None:
+            self._task.cancel()
+
+    async def close(self) -> None:
+        self.abandon()
+        if self._task is not None:
+            await asyncio.wait([self._task])
+
+    async def _run(self) -> None:
+        while True:
+            await self._wait()
+            self.is_running = True
+            try:
+                await self._scrub_requested()
+                with contextlib.suppress(_Interrupted):
+                    await self._scrub_due()
+            finally:
+                self.is_running = False
+            await self._delete_kept_files()
+
+    async def _wait(self) -> None:
+        if self._requests:
+            return
+        self._requested.clear()
+        interval_ms = min(self._settings().log_scrub_interval_ms or LOOK_INTERVAL_MS, LOOK_INTERVAL_MS)
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(interval_ms / 1000):
+                await self._requested.wait()
+
+    async def _scrub_requested(self) -> None:
+        self._is_regular = False
+        while self._requests:
+            await self._scrub(self._logs.online, self._requests[0])
+            self._requests.popleft()
+            self.finished_number += 1
+
+    async def _scrub_due(self) -> None:
+        self._is_regular = True
+        due = [directory for directory in self._logs.online if self._is_due(directory)]
+        if due:
+            await self._scrub(due, Selection())
+
+    def _is_due(self, directory: LogDirectory) -> bool:
+        interval_ms = self._settings().log_scrub_interval_ms
+        known = self._history.of(directory)
+        age_ms = self._clock.wall_ms() - known.checked_ms
+        is_recent = known.checked_ms >= 0 and 0 <= age_ms < interval_ms  # A time in the future comes from a wrong clock.
+        return interval_ms > 0 and (known.position is not None or not is_recent)
+
+    # --- one scrub ---
+
+    async def _scrub(self, directories: list[LogDirectory], selection: Selection) -> None:
+        """Check, and wait for the repairs."""
+        names = {directory: sorted(name for name in directory.logs if selection.has(name)) for directory in directories}
+        self.checked_bytes = 0
+        self.total_bytes = await self._size_of(names)
+        for directory in directories:
+            await self._scrub_logs(directory, names[directory])
+            if selection == Selection() and directory.failure is None:
+                await self._scrub_directory_files(directory)
+        if selection == Selection() and self.check_node_files is not None and self._logs.online:
+            self._note_rebuilt(self._logs.online[0], await self.check_node_files())
+
+        if not self._is_regular:
+            await self._healer.settled([name for directory in directories for name in names[directory]])
+        for directory in directories if selection == Selection() else ():
+            self._history.note_checked(directory)
+        self.checked_bytes = self.total_bytes
+        await self._history.save()
+
+    async def _size_of(self, names: dict[LogDirectory, list[TopicPartition]]) -> int:
+        size_bytes = 0
+        for directory, in_directory in names.items():
+            for number, name in enumerate(in_directory, 1):
+                size_bytes += directory.logs[name].segments.size_bytes if name in directory.logs else 0
+                if number % 500 == 0:
+                    await asyncio.sleep(0)
+        return size_bytes
+
+    async def _scrub_logs(self, directory: LogDirectory, names: list[TopicPartition]) -> None:
+        position = (self._history.of(directory).position if self._is_regular else None) or ScrubPosition()
+        for name in names:
+            partition = self._hosted.by_name.get(name)
+            if partition is None or directory.logs.get(name) is not partition.log:
+                continue
+            log = partition.log
+            if name < (position.topic, position.partition):
+                self.checked_bytes += log.segments.size_bytes
+                continue
+            start_offset = position.offset if name == (position.topic, position.partition) else 0
+            try:
+                await self._scrub_log(directory, partition, start_offset)
+            except (StorageError, KafkaStorageError) as error:
+                self._logs.log_failed(log, error)
+
+    async def _scrub_log(self, directory: LogDirectory, partition: Partition, offset: Offset) -> None:
+        log, name = partition.log, partition.name
+        await self._pace(LOG_COST_BYTES, is_read=False)
+        # Segments come and go meanwhile, so this follows the offsets. It ends where the log ended at its start.
+        end_offset = log.log_end_offset
+        while not log.segments.is_abandoned:
+            segment = log.segments.holding(offset)
+            next_offset = log.offsets_of(segment).stop
+            is_last = segment is log.segments.active or next_offset >= end_offset
+            if not await self._scrub_segment(directory, log, segment):
+                continue
+            offset = next_offset
+            await self._note_position(directory, ScrubPosition(name.topic, name.partition, offset))
+            if is_last:
+                break
+        if not log.segments.is_abandoned:
+            rebuilt = await log.rebuild_log_files()
+            self._note_rebuilt(directory, rebuilt, name)
+            if rebuilt or log.flusher.written_epochs is None:
+                await log.flush()
+        self._healer.wake(name)
+
+    async def _scrub_segment(self, directory: LogDirectory, log: Log, segment: Segment) -> bool:
+        """Return False if the segment was replaced meanwhile: the one in its place is not checked yet."""
+        found = await log.inspect(segment, pace=self._pace)
+        if found is None:
+            return not segment.is_removed
+        if log.is_news(found):
+            log.suspect(segment.base_offset, found.reason, is_confirmed=found.problem is not None)
+            return True
+        try:
+            rebuilt = [file async for file in log.rebuild_segment_files(segment, found)]
+        except StorageError:
+            if segment.is_removed:
+                return False  # Its files are gone, which is no error of the disk.
+            raise
+        self._note_rebuilt(directory, rebuilt, log.topic_partition)
+        if found.are_epochs_wrong:
+            await log.flush()
+        return True
+
+    async def _scrub_directory_files(self, directory: LogDirectory) -> None:
+        try:
+            self._note_rebuilt(directory, await directory.rebuild_checkpoints())
+        except StorageError as error:
+            directory.fail(error)
+
+    def _note_rebuilt(self, directory: LogDirectory, files: Iterable[RebuiltFile], name: TopicPartition | None = None) -> None:
+        for file in files:
+            logger.warning("%s was damaged, and is built again: %s", file.path, file.reason)
+            self._history.note_repair(directory, "rebuilt", path=file.path, reason=file.reason, name=name)
+
+    async def _note_position(self, directory: LogDirectory, position: ScrubPosition) -> None:
+        if not self._is_regular:
+            return
+        self._history.note_position(directory, position)
+        if self._clock.monotonic_ms() - self._saved_ms >= SAVE_INTERVAL_MS:
+            self._saved_ms = self._clock.monotonic_ms()
+            await self._history.save()
+
+    async def _pace(self, size_bytes: int, *, is_read: bool = True) -> None:
+        """Count bytes that are about to be read. A regular scrub waits for its rate, and raises _Interrupted."""
+        if is_read:
+            self.read_bytes += size_bytes
+            self.checked_bytes = min(self.checked_bytes + size_bytes, self.total_bytes)
+        if not self._is_regular:
+            await asyncio.sleep(0)
+            return
+        now_s = asyncio.get_running_loop().time()
+        start_s = max(self._next_read_s, now_s)
+        self._next_read_s = start_s + size_bytes / self._settings().log_scrub_bytes_per_second
+        if not self._requests:
+            self._requested.clear()
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(start_s - now_s):
+                    await self._requested.wait()
+        if self._requests or not self._settings().log_scrub_interval_ms:
+            raise _Interrupted
+
+    # --- damaged files that were kept ---
+
+    async def _delete_kept_files(self) -> None:
+        """They stay as long as their log is not whole: they may have the last bytes of its records."""
+        before_ms = self._clock.trusted_wall_ms() - KEPT_MS
+        for log in [log for directory in self._logs.online for log in directory.logs.values() if log.damage.kept_names]:
+            for name in log.damage.kept_names:
+                if kept_since_ms(name) < before_ms and not log.damage and not log.segments.is_abandoned:
+                    with contextlib.suppress(StorageError):
+                        await self._files.remove_later(f"{log.directory}/{name}")
+                        log.damage.kept_names = tuple(kept for kept in log.damage.kept_names if kept != name)
+                        logger.info("%s/%s is deleted: it was kept for 7 days", log.directory, name)

@@ -1,0 +1,112 @@
+"""The scrub and the repairs of one broker, and what it tells the tools about them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from raftlog.background import BackgroundTasks
+from raftlog.broker.cluster.controller_channel import ControllerRequests
+from raftlog.broker.repair.healer import Healer
+from raftlog.broker.repair.history import ScrubHistory
+from raftlog.broker.repair.scrubber import Scrubber, Selection
+from raftlog.broker.replication.replicas import ReplicaManager
+from raftlog.config.node import Settings
+from raftlog.environment import Environment
+from raftlog.protocol.scrub_report import OpenDamage, ScrubProgress, ScrubReport
+from raftlog.storage.manager import LogManager
+
+
+class RepairService:
+    """Call `start` when the broker hosts its replicas."""
+
+    def __init__(
+        self,
+        environment: Environment,
+        settings: Callable[[], Settings],
+        *,
+        logs: LogManager,
+        replicas: ReplicaManager,
+        controller: ControllerRequests,
+    ) -> None:
+        self._settings = settings
+        self._logs = logs
+        self._hosted = replicas.partitions
+        self._background = BackgroundTasks()
+        self.history = ScrubHistory(environment.files, environment.clock)
+        self.healer = Healer(
+            environment,
+            logs=logs,
+            hosted=self._hosted,
+            cleaner=replicas.cleaner,
+            reads=replicas.replica_reads,
+            controller=controller,
+            history=self.history,
+        )
+        self.scrubber = Scrubber(environment, settings, logs=logs, hosted=self._hosted, healer=self.healer, history=self.history)
+
+    def start(self) -> None:
+        """Report what the start has rebuilt, and repair what it has found."""
+        for directory in self._logs.online:
+            directory.on_damage = self.healer.wake
+            for file in directory.take_rebuilt():
+                self.history.note_repair(directory, "rebuilt", path=file.path, reason=file.reason)
+            for name, log in directory.logs.items():
+                for file in log.damage.rebuilt:
+                    self.history.note_repair(directory, "rebuilt", path=file.path, reason=file.reason, name=name)
+                if log.damage.ranges or log.damage.replay_offset is not None:
+                    self.healer.wake(name)
+        self._background.spawn(self.history.save())
+        self.scrubber.start()
+
+    async def accept_loss(self, selection: Selection) -> None:
+        """Look for a copy once more, and let readers pass the offsets that are still missing."""
+        names = [partition.name for partition in self.healer.healings if selection.has(partition.name)]
+        for name in names:
+            self.healer.wake(name, accepts_loss=True)
+        await self.healer.settled(names)
+
+    def report(self) -> ScrubReport:
+        scrubber = self.scrubber
+        progress = ScrubProgress(
+            checked_bytes=scrubber.checked_bytes,
+            total_bytes=scrubber.total_bytes,
+            is_running=scrubber.is_running,
+            finished_number=scrubber.finished_number,
+            process_id=self._logs.standing.incarnation_id.hex,
+        )
+        damage = self.open_damage()
+        return ScrubReport(
+            interval_ms=self._settings().log_scrub_interval_ms,
+            progress=progress,
+            disks=tuple(self.history.report_of(directory) for directory in self._logs.online),
+            damage=tuple(damage),
+            damage_count=len(damage),
+        )
+
+    def open_damage(self) -> list[OpenDamage]:
+        return [
+            OpenDamage(
+                topic=partition.name.topic,
+                partition=partition.name.partition,
+                start_offset=found.start_offset,
+                end_offset=found.end_offset,
+                reason=found.reason,
+                has_no_copy=partition.log.damage.has_no_copy,
+                needs_whole_copy=partition.log.config.compacts or partition.log.damage.is_doubtful,
+                obstacle=healing.obstacle,
+            )
+            for partition, healing in self.healer.healings.items()
+            for found in partition.log.damage.ranges
+        ]
+
+    def abandon(self) -> None:
+        """Stop like a crash."""
+        self.scrubber.abandon()
+        self.healer.abandon()
+        self._background.cancel()
+
+    async def close(self) -> None:
+        await self.scrubber.close()
+        await self.healer.close()
+        await self._background.wait()
+        await self.history.save()

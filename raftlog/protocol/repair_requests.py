@@ -1,0 +1,83 @@
+"""The private requests with which replicas check and repair each other.
+
+A broker answers RaftlogReadReplica and RaftlogScrub, but does not advertise them: some clients
+fail at an unknown API. It names REPAIR_FEATURE in its registration instead. Only controllers
+advertise RaftlogHandOver.
+"""
+
+# Without `from __future__ import annotations`: the types of the fields are read.
+
+from dataclasses import dataclass, field
+from enum import IntEnum
+from typing import ClassVar, Final
+from uuid import UUID
+
+VERSION: Final = 0
+
+
+@dataclass(frozen=True, kw_only=True)
+class ReadReplicaRequest:
+    """Asks any replica for checked batches from `start_offset` on."""
+
+    __flexible__: ClassVar[bool] = True
+    topic_id: UUID = field(metadata={"kafka_type": "uuid"})
+    partition_index: int = field(metadata={"kafka_type": "int32"})
+    start_offset: int = field(metadata={"kafka_type": "int64"})
+    end_offset: int = field(metadata={"kafka_type": "int64"})
+    # The replica checks its copy now, up to its log end, and sends no records.
+    is_check_only: bool = field(metadata={"kafka_type": "bool"})
+
+
+@dataclass(frozen=True, kw_only=True)
+class ReadReplicaResponse:
+    """Without an error, the offsets up to `next_offset` are intact. With one, the replica lacks them."""
+
+    __flexible__: ClassVar[bool] = True
+    error_code: int = field(metadata={"kafka_type": "error_code"})
+    next_offset: int = field(metadata={"kafka_type": "int64"})
+    last_epoch: int = field(metadata={"kafka_type": "int32"})  # The leader epoch of the offset before it.
+    purge_count: int = field(metadata={"kafka_type": "int64"})  # It changes when compaction removes tombstones.
+    is_whole: bool = field(metadata={"kafka_type": "bool"})  # The replica knows of no damage.
+    records: bytes = field(metadata={"kafka_type": "bytes"})
+
+
+@dataclass(frozen=True, kw_only=True)
+class HandOverRequest:
+    """A leader asks the controller to elect another member of the ISR."""
+
+    __flexible__: ClassVar[bool] = True
+    broker_id: int = field(metadata={"kafka_type": "int32"})
+    broker_epoch: int = field(metadata={"kafka_type": "int64"})
+    topic_id: UUID = field(metadata={"kafka_type": "uuid"})
+    partition_index: int = field(metadata={"kafka_type": "int32"})
+    leader_epoch: int = field(metadata={"kafka_type": "int32"})
+    successor_id: int = field(metadata={"kafka_type": "int32"})
+
+
+@dataclass(frozen=True, kw_only=True)
+class HandOverResponse:
+    __flexible__: ClassVar[bool] = True
+    error_code: int = field(metadata={"kafka_type": "error_code"})
+
+
+class ScrubAction(IntEnum):
+    START = 0  # Check now, without a limit of the rate.
+    ACCEPT_LOSS = 1  # Let readers pass the damaged offsets of which no copy is found.
+
+
+@dataclass(frozen=True, kw_only=True)
+class ScrubRequest:
+    """An operator's request to one broker. scrub_report.py has the progress and the result."""
+
+    __flexible__: ClassVar[bool] = True
+    action: int = field(metadata={"kafka_type": "int8"})
+    topic: str = field(metadata={"kafka_type": "string"})  # Empty: all topics, and the files of the node.
+    partition_index: int = field(metadata={"kafka_type": "int32"})  # -1: all partitions.
+
+
+@dataclass(frozen=True, kw_only=True)
+class ScrubResponse:
+    __flexible__: ClassVar[bool] = True
+    error_code: int = field(metadata={"kafka_type": "error_code"})
+    # The scrub that was started is over when the report's `finished_number` has reached this.
+    number: int = field(metadata={"kafka_type": "int64"})

@@ -1,0 +1,96 @@
+"""How a broker tells the tools what it has checked, found and repaired: as JSON in a read-only broker config.
+
+It is answered only to a request that names it. Kafka and earlier releases leave unknown names out of their response.
+"""
+
+from __future__ import annotations
+
+from typing import Final, Literal
+
+import msgspec
+
+CONFIG_NAME: Final = "raftlog.scrub"
+BYTES_MAX: Final = 32_767  # The longest string in Kafka's protocol.
+
+Outcome = Literal["repaired", "rebuilt", "lost"]
+"""Records were restored; a derived file was built again; the operator has accepted a loss."""
+
+
+class Repair(msgspec.Struct, frozen=True, kw_only=True):
+    """Damage that was found, and is over."""
+
+    time_ms: int
+    path: str
+    reason: str
+    outcome: Outcome
+    topic: str = ""  # Empty for a file that belongs to no partition.
+    partition: int = -1
+    start_offset: int = -1  # -1 if no offsets are concerned.
+    end_offset: int = -1  # Exclusive.
+
+
+class OpenDamage(msgspec.Struct, frozen=True, kw_only=True):
+    """Offsets that a replica does not serve."""
+
+    topic: str
+    partition: int
+    start_offset: int
+    end_offset: int  # Exclusive.
+    reason: str
+    has_no_copy: bool  # All other replicas have answered, and none can repair it.
+    needs_whole_copy: bool  # The log is compacted, so only a replica without any damage can repair it.
+    obstacle: str = ""  # Why the last attempt has not repaired it. Empty during the first one.
+
+
+class DiskScrub(msgspec.Struct, frozen=True, kw_only=True):
+    """One log directory."""
+
+    path: str
+    checked_ms: int = -1  # When the last complete scrub ended. -1 if there was none.
+    repair_count: int = 0  # Since the directory was created.
+    repairs: tuple[Repair, ...] = ()  # The latest ones, oldest first.
+
+
+class ScrubProgress(msgspec.Struct, frozen=True, kw_only=True):
+    """The scrub that is running, or the last one of this process."""
+
+    checked_bytes: int = 0
+    total_bytes: int = 0
+    is_running: bool = False
+    finished_number: int = 0  # See `ScrubResponse.number`.
+    process_id: str = ""  # It changes when the broker restarts. The numbers then begin again.
+
+
+class ScrubReport(msgspec.Struct, frozen=True, kw_only=True):
+    """`damage_count` also counts what did not fit."""
+
+    interval_ms: int = 0  # 0 if there are no regular scrubs.
+    progress: ScrubProgress = ScrubProgress()
+    disks: tuple[DiskScrub, ...] = ()
+    damage: tuple[OpenDamage, ...] = ()
+    damage_count: int = 0
+
+    def format(self) -> str:
+        """Return the JSON. If it is too long, old repairs are left out first, and then open damage."""
+        report = self
+        while len(text := msgspec.json.encode(report)) > BYTES_MAX:
+            if any(disk.repairs for disk in report.disks):
+                disks = tuple(_with_fewer_repairs(disk) for disk in report.disks)
+                report = msgspec.structs.replace(report, disks=disks)
+            elif report.damage:
+                report = msgspec.structs.replace(report, damage=report.damage[: len(report.damage) // 2])
+            else:
+                report = msgspec.structs.replace(report, disks=report.disks[:-1])
+        return text.decode()
+
+    @classmethod
+    def parse(cls, text: str) -> ScrubReport:
+        """Raises ValueError."""
+        try:
+            return msgspec.json.decode(text, type=cls)
+        except msgspec.DecodeError as error:
+            raise ValueError(str(error)) from None
+
+
+def _with_fewer_repairs(disk: DiskScrub) -> DiskScrub:
+    return msgspec.structs.replace(disk, repairs=disk.repairs[(len(disk.repairs) + 1) // 2 :])

@@ -1,0 +1,70 @@
+"""The private APIs for scrubs and repairs. See protocol/repair_requests.py."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+import msgspec
+
+from raftlog.broker.repair import own_copy
+from raftlog.broker.repair.scrubber import Selection
+from raftlog.broker.repair.service import RepairService
+from raftlog.broker.replication.replica_reads import ReplicaRead
+from raftlog.broker.replication.replicas import ReplicaManager
+from raftlog.core.controller.hand_over import decide_hand_over
+from raftlog.errors import ErrorCode, InvalidRequest, KafkaStorageError
+from raftlog.network.connection import RequestContext
+from raftlog.protocol.acls import Operation
+from raftlog.protocol.apis import ApiKey
+from raftlog.protocol.messages import Fields
+from raftlog.protocol.repair_requests import ScrubAction
+from raftlog.server.dispatch.api import Api, Charge, Listeners, answers
+
+PRIVATE: Final = "Kafka does not have it."
+UNADVERTISED: Final = (ApiKey.RAFTLOG_READ_REPLICA, ApiKey.RAFTLOG_SCRUB)
+
+HAND_OVER: Final = Api(
+    ApiKey.RAFTLOG_HAND_OVER,
+    (0, 0),
+    needs=Operation.CLUSTER_ACTION,
+    on=Listeners.CONTROLLER,
+    decided_by=decide_hand_over,
+    differs=PRIVATE,
+)
+
+
+class RepairHandlers:
+    """Serves other replicas and the operator."""
+
+    def __init__(self, replicas: ReplicaManager, repairs: RepairService) -> None:
+        self._replicas = replicas
+        self._repairs = repairs
+
+    @answers(Api(ApiKey.RAFTLOG_READ_REPLICA, (0, 0), needs=Operation.CLUSTER_ACTION, charge=Charge.NOTHING, differs=PRIVATE))
+    async def read_replica(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
+        """Answer with checked batches of a replica, whether it leads or follows."""
+        partition = self._replicas.partitions_of(request.topic_id).get(request.partition_index)
+        offsets = range(request.start_offset, request.end_offset)
+        if not offsets:
+            raise InvalidRequest("the range of offsets is empty")
+        found = ReplicaRead(error_code=ErrorCode.replica_not_available, next_offset=offsets.stop)
+        if partition is not None:
+            log = partition.log
+            try:
+                found = await own_copy.answer(partition, offsets, is_check_only=request.is_check_only)
+            except KafkaStorageError as error:
+                if partition.log is log:
+                    self._replicas.storage_failed(partition, error)
+        return msgspec.structs.asdict(found)
+
+    @answers(Api(ApiKey.RAFTLOG_SCRUB, (0, 0), needs=Operation.ALTER, differs=PRIVATE))
+    async def scrub(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
+        """Start a scrub, or accept the loss of damaged records and wait for that."""
+        selection = Selection(request.topic, request.partition_index)
+        if request.action == ScrubAction.START:
+            return {"error_code": ErrorCode.none, "number": self._repairs.scrubber.request(selection)}
+        if request.action != ScrubAction.ACCEPT_LOSS or not selection.topic:
+            raise InvalidRequest("the action is unknown, or names no topic")
+        await self._repairs.accept_loss(selection)
+        return {"error_code": ErrorCode.none, "number": 0}

@@ -1,0 +1,275 @@
+"""Decides whether a segment and its indexes are intact. This reads the segment once."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass, field
+from typing import Final
+
+from raftlog.core.log.epochs import EpochCache
+from raftlog.core.log.placeholders import is_missing
+from raftlog.errors import CorruptMessage, UnsupportedForMessageFormat
+from raftlog.ids import NO_LEADER_EPOCH, NO_TIMESTAMP, LeaderEpoch, Offset, ProducerId
+from raftlog.protocol.batches import HEADER_BYTES, TRANSACTIONAL, BatchHeader, size_at, verify
+from raftlog.storage.damage.segment_reader import SegmentReader
+from raftlog.storage.indexes import RELATIVE_OFFSET_MAX, AbortedIndex, OffsetIndex, TimeIndex
+from raftlog.storage.markers import end_marker
+from raftlog.storage.segment_checksums import Layout, with_gap
+
+CHUNK_BYTES: Final = 1024 * 1024
+BATCHES_PER_SLICE: Final = 400  # Checked in one turn of the event loop, in about a millisecond.
+NEVER: Final = 2**63 - 1
+MISSING_REASON: Final = "the records were damaged, and no other copy has replaced them yet"
+ABORTED_REASON: Final = "the index of aborted transactions does not match the segment"
+
+
+@dataclass(frozen=True, kw_only=True)
+class ExpectedSegment:
+    """What the log knows about a segment."""
+
+    base_offset: Offset
+    end_offset: Offset  # Where the next segment begins, or the log ends.
+    size_bytes: int
+    epochs: EpochCache
+    is_closed: bool = True
+    is_end_known: bool = True  # If False, the segment probably ends at `end_offset`.
+    layout: Layout | None = None
+    may_be_compacted: bool = False  # Apache Kafka's cleaner leaves gaps between segments.
+
+
+@dataclass(frozen=True, kw_only=True)
+class SegmentIndexes:
+    """The indexes that are compared with the batches."""
+
+    offsets: OffsetIndex
+    times: TimeIndex
+    aborted: AbortedIndex
+    are_complete: bool = True  # Those of the active segment may lack their newest entries.
+
+
+@dataclass(kw_only=True)
+class Inspection:
+    """The result for one segment. Only `problem` counts if there is one."""
+
+    problem: str | None = None  # Why the batches are damaged.
+    missing: list[range] = field(default_factory=list)  # The offsets of placeholders that wait for a repair.
+    gaps_crc: int = 0
+    has_gaps: bool = False
+    ends_early: bool = False  # There is a gap between the last batch and the next segment.
+    is_unreadable: bool = False  # The problem is a read error.
+    is_layout_wrong: bool = False  # The problem is that the gaps differ from their checksum.
+    are_indexes_wrong: bool = False
+    is_aborted_wrong: bool = False
+    are_epochs_wrong: bool = False  # The log's leader epochs, not those of the batches.
+    longest_unindexed_bytes: int = 0  # Between two entries of the offset index, without the last batch.
+
+    @property
+    def reason(self) -> str:
+        """Why readers must not get the segment as it is, if that is so."""
+        return self.problem or (ABORTED_REASON if self.is_aborted_wrong else MISSING_REASON)
+
+
+async def inspect(reader: SegmentReader, expected: ExpectedSegment, indexes: SegmentIndexes | None = None) -> Inspection:
+    """Read a segment, and return what is wrong with it."""
+    walk = _Walk(expected, indexes)
+    size_bytes = min(reader.size_bytes, expected.size_bytes)
+    wanted_bytes = CHUNK_BYTES
+    try:
+        while walk.position < size_bytes:
+            left_bytes = size_bytes - walk.position
+            chunk = await reader.read(walk.position, min(wanted_bytes, left_bytes))
+            wanted_bytes = walk.feed(chunk, left_bytes=left_bytes)
+            await asyncio.sleep(0)
+        _require_whole_file(reader, expected)
+        walk.finish()
+    except (CorruptMessage, UnsupportedForMessageFormat) as error:
+        walk.result.is_unreadable = reader.read_error is not None
+        walk.result.problem = reader.read_error or f"at byte {walk.position}, {error}"
+    return walk.result
+
+
+def _require_whole_file(reader: SegmentReader, expected: ExpectedSegment) -> None:
+    if reader.is_missing:
+        raise CorruptMessage("the file is missing")
+    if reader.size_bytes < expected.size_bytes:
+        raise CorruptMessage(f"the file was cut: it had {expected.size_bytes} bytes")
+
+
+def has_known_epoch(header: BatchHeader, epochs: EpochCache) -> bool:
+    """True unless the log has another leader epoch for the offsets of this batch."""
+    known = epochs.epoch_at(header.last_offset)
+    return header.leader_epoch == known or NO_LEADER_EPOCH in (known, header.leader_epoch)
+
+
+class _Walk:
+    """Checks the batches of a segment in order. Each method raises CorruptMessage at damage."""
+
+    def __init__(self, expected: ExpectedSegment, indexes: SegmentIndexes | None) -> None:
+        self.result = Inspection()
+        self.position = 0
+        self._expected = expected
+        self._next_offset = expected.base_offset
+        self._epoch: LeaderEpoch | None = None  # The batches have it up to `_epoch_end`.
+        self._epoch_end: Offset = 0
+        self._odd_epoch: BatchHeader | None = None  # The last batch, if the log has another epoch for it.
+        self._indexes = _IndexCheck(indexes, self.result) if indexes is not None else None
+
+    def feed(self, chunk: memoryview, *, left_bytes: int) -> int:
+        """Check batches from the start of `chunk`. Return how many bytes the next call needs."""
+        at = 0
+        for _ in range(BATCHES_PER_SLICE):
+            if at == left_bytes:
+                break
+            if left_bytes - at < HEADER_BYTES:
+                raise CorruptMessage("the file ends in the header of a batch")
+            if len(chunk) - at < HEADER_BYTES:
+                break
+            size_bytes = size_at(chunk, at)
+            if size_bytes > left_bytes - at:
+                raise CorruptMessage(f"a batch of {size_bytes} bytes reaches beyond the end of the file")
+            if size_bytes > len(chunk) - at:
+                return max(size_bytes, CHUNK_BYTES)
+            self._check(verify(chunk, at), chunk, at)
+            at += size_bytes
+            self.position += size_bytes
+        # What the reader has already comes first: to join it with more would copy it again.
+        return len(chunk) - at if len(chunk) - at >= HEADER_BYTES else CHUNK_BYTES
+
+    def _check(self, header: BatchHeader, chunk: memoryview, at: int) -> None:
+        base_offset = header.base_offset
+        end_offset = base_offset + header.last_offset_delta + 1
+        if base_offset != self._next_offset:
+            self._note_gap(base_offset)
+        self._next_offset = end_offset
+        if header.leader_epoch != self._epoch or end_offset > self._epoch_end:
+            self._check_epoch(header)
+        if header.record_count == 0 and is_missing(header):
+            self._note_missing(range(base_offset, end_offset))
+        if self._indexes is not None:
+            self._indexes.check(header, self.position, chunk, at)
+
+    def _note_gap(self, end_offset: Offset) -> None:
+        if end_offset < self._next_offset:
+            raise CorruptMessage(f"offset {end_offset} follows offset {self._next_offset - 1}")
+        self.result.has_gaps = True
+        self.result.gaps_crc = with_gap(self.result.gaps_crc, start_offset=self._next_offset, end_offset=end_offset)
+
+    def _note_missing(self, offsets: range) -> None:
+        missing = self.result.missing
+        if missing and missing[-1].stop == offsets.start:
+            offsets = range(missing.pop().start, offsets.stop)
+        missing.append(offsets)
+
+    def _check_epoch(self, header: BatchHeader) -> None:
+        """One batch with another epoch is damaged. Two in a row prove that the log's list is wrong."""
+        odd, self._odd_epoch = self._odd_epoch, None
+        if self.result.are_epochs_wrong:
+            return
+        if odd is not None:
+            if header.leader_epoch != odd.leader_epoch:
+                raise _wrong_epoch(odd)
+            self.result.are_epochs_wrong = True
+        elif has_known_epoch(header, self._expected.epochs):
+            later_starts = self._expected.epochs.starts_between(header.last_offset, NEVER)
+            self._epoch = header.leader_epoch
+            self._epoch_end = later_starts[0] if later_starts else NEVER
+        else:
+            self._odd_epoch = header
+            self._epoch = None
+
+    def finish(self) -> None:
+        """Check where the segment ends."""
+        expected = self._expected
+        if self._odd_epoch is not None:
+            raise _wrong_epoch(self._odd_epoch)
+        if expected.is_end_known and self._next_offset > expected.end_offset:
+            raise CorruptMessage(f"the last batch ends after offset {expected.end_offset - 1}")
+        if expected.is_closed and self._next_offset < expected.end_offset:
+            self.result.ends_early = True
+            if not self._may_end_early():
+                raise CorruptMessage(f"offsets {self._next_offset} to {expected.end_offset - 1} are missing")
+        layout = expected.layout
+        is_same_size = layout is not None and layout.size_bytes == self.position
+        if is_same_size and layout is not None and layout.gaps_crc not in (None, self.result.gaps_crc):
+            self.result.is_layout_wrong = True
+            raise CorruptMessage("the offsets of the batches differ from their checksum")
+        if self._indexes is not None:
+            self._indexes.finish(size_bytes=self.position)
+
+    def _may_end_early(self) -> bool:
+        """True if the gap before the next segment is no damage. Only Apache Kafka leaves such gaps."""
+        expected = self._expected
+        if expected.layout is not None:
+            return (expected.layout.size_bytes, expected.layout.end_offset) == (self.position, expected.end_offset)
+        if self._indexes is not None and self._indexes.has_entries_left:
+            return False
+        is_out_of_reach = expected.end_offset - expected.base_offset > RELATIVE_OFFSET_MAX
+        return expected.may_be_compacted or self.result.has_gaps or is_out_of_reach
+
+
+def _wrong_epoch(header: BatchHeader) -> CorruptMessage:
+    return CorruptMessage(f"the batch at offset {header.base_offset} has the wrong leader epoch {header.leader_epoch}")
+
+
+class _IndexCheck:
+    """Compares index entries with the batches. Entries of Apache Kafka differ from ours, and are valid, too."""
+
+    def __init__(self, indexes: SegmentIndexes, result: Inspection) -> None:
+        self._indexes = indexes
+        self._result = result
+        self._offset_entries = indexes.offsets.entries()
+        self._time_entries = indexes.times.entries()
+        self._entry_offset, self._entry_position = next(self._offset_entries, (NEVER, NEVER))
+        self._time_ms, self._time_offset = next(self._time_entries, (NEVER, NEVER))
+        self._indexed_position = 0
+        self._last_position = 0
+        self._max_timestamp_ms = NO_TIMESTAMP
+        self._first_offsets: dict[ProducerId, Offset] = {}  # Of the open transactions, within this segment.
+
+    @property
+    def has_entries_left(self) -> bool:
+        """True if the indexes name batches that have not come."""
+        return self._entry_position != NEVER or self._time_offset != NEVER
+
+    def check(self, header: BatchHeader, position: int, chunk: memoryview, at: int) -> None:
+        if position >= self._entry_position:
+            self._check_offset_entry(header, position)
+        self._last_position = position
+        if header.max_timestamp_ms > self._max_timestamp_ms:
+            self._max_timestamp_ms = header.max_timestamp_ms
+        while self._time_offset <= header.base_offset + header.last_offset_delta:
+            self._result.are_indexes_wrong |= self._time_ms != self._max_timestamp_ms
+            self._time_ms, self._time_offset = next(self._time_entries, (NEVER, NEVER))
+        if header.attributes & TRANSACTIONAL:
+            self._check_transaction(header, chunk[at : at + header.size_bytes])
+
+    def _check_offset_entry(self, header: BatchHeader, position: int) -> None:
+        is_right = position == self._entry_position and header.base_offset <= self._entry_offset
+        self._result.are_indexes_wrong |= not is_right
+        self._note_unindexed()
+        self._indexed_position = position
+        self._entry_offset, self._entry_position = next(self._offset_entries, (NEVER, NEVER))
+
+    def _note_unindexed(self) -> None:
+        unindexed_bytes = self._last_position - self._indexed_position
+        self._result.longest_unindexed_bytes = max(self._result.longest_unindexed_bytes, unindexed_bytes)
+
+    def _check_transaction(self, header: BatchHeader, batch: memoryview) -> None:
+        if not header.is_control:
+            self._first_offsets.setdefault(header.producer_id, header.base_offset)
+            return
+        first_offset = self._first_offsets.pop(header.producer_id, None)
+        marker = end_marker(header, batch)
+        if first_offset is None or marker is None or marker.committed:
+            return
+        entry = self._indexes.aborted.ending_at(header.last_offset)
+        is_right = entry is not None and entry.producer_id == header.producer_id and entry.first_offset <= first_offset
+        self._result.is_aborted_wrong |= not is_right
+
+    def finish(self, *, size_bytes: int) -> None:
+        self._result.are_indexes_wrong |= self.has_entries_left
+        if self._indexes.are_complete:
+            self._note_unindexed()
+            has_junk = self._indexes.offsets.is_file_longer or self._indexes.times.is_file_longer
+            lacks_newest = size_bytes > 0 and self._indexes.times.last_entry[0] != self._max_timestamp_ms
+            self._result.are_indexes_wrong |= has_junk or lacks_newest

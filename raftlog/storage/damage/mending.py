@@ -1,0 +1,126 @@
+"""Replaces a damaged segment while its log is opened, so that the intact batches behind the damage stay."""
+
+from __future__ import annotations
+
+import logging
+from contextlib import closing
+from dataclasses import dataclass
+
+from raftlog.core.log.epochs import EpochCache
+from raftlog.core.log.placeholders import Placeholder
+from raftlog.environment import Clock
+from raftlog.ids import Offset
+from raftlog.storage.damage.inspection import ExpectedSegment
+from raftlog.storage.damage.ranges import OFFSET_MAX, DamagedRange, LogDamage
+from raftlog.storage.damage.rewriting import SegmentWriter
+from raftlog.storage.damage.salvage import Salvaged, batch_at, salvage
+from raftlog.storage.damage.segment_reader import WINDOW_BYTES, SegmentReader
+from raftlog.storage.handles import PartitionDirectory
+from raftlog.storage.room import has_room
+from raftlog.storage.segment import Segment
+from raftlog.storage.segment_files import CLEANED, LOG_SUFFIX, SWAP, file_name
+
+logger = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True)
+class Mender:
+    """Works on the files of one log that is not in use yet. Each method raises StorageError."""
+
+    directory: PartitionDirectory
+    clock: Clock
+    damage: LogDamage
+
+    async def problem_of(self, segment: Segment, expected: ExpectedSegment) -> str | None:
+        """Return why `mend` would change the segment, or None."""
+        kept_bytes = 0
+        with closing(SegmentReader.open(self.directory.files, segment.path())) as reader:
+            async for piece in salvage(reader, expected, ends_early=True):
+                if isinstance(piece, range):
+                    return reader.read_error or f"offsets {piece.start} to {piece.stop - 1} are damaged"
+                if piece.is_corrected:
+                    return f"the header of the batch at offset {piece.header.base_offset} is damaged"
+                kept_bytes += len(piece.content)
+        if kept_bytes < expected.size_bytes:
+            return reader.read_error or f"the bytes from {kept_bytes} on are no intact batches"
+        return None
+
+    async def has_false_offset(self, segment: Segment, expected: ExpectedSegment) -> bool:
+        """True if the batch behind the segment's end is intact, and only its offset or that of the last one is wrong.
+
+        No torn write looks like that. A cut there would leave the log with a false end.
+        """
+        last = segment.last_header()
+        with closing(SegmentReader.open(self.directory.files, segment.path())) as reader:
+            following = await batch_at(reader, segment.size_bytes, reader.size_bytes)
+            if last is None or following is None or following.header.base_offset >= last.end_offset:
+                return False
+            async for piece in salvage(reader, expected, ends_early=True):
+                if isinstance(piece, range) or piece.is_corrected:
+                    return isinstance(piece, Salvaged)
+        return False
+
+    async def mend(
+        self, segment: Segment, expected: ExpectedSegment, epochs: EpochCache, problem: str, *, torn_offset: Offset = OFFSET_MAX
+    ) -> Segment:
+        """Return the segment that has replaced this one. The damaged file is kept.
+
+        The new segment ends before damage at or after `torn_offset`, which a crash explains.
+        """
+        logger.error("%s is damaged: %s", segment.path(), problem)
+        end_offset = expected.end_offset if expected.is_end_known else OFFSET_MAX
+        self.damage.add(DamagedRange(start_offset=segment.base_offset, end_offset=end_offset, reason=problem, is_confirmed=True))
+        await self.damage.save(self.directory)
+
+        mended = Segment(self.directory, segment.base_offset, index_interval_bytes=segment.index_interval_bytes, now_ms=self.clock.wall_ms())
+        mended.stage = CLEANED
+        mended.create()
+        try:
+            writer = SegmentWriter(mended, self.directory.files, epochs, timestamp_ms=segment.newest_ms())
+            await self._copy_intact(segment, expected, writer, torn_offset)
+            await writer.finish(segment.aborted, keeps_layout=segment.layout is not None)
+        except BaseException:
+            mended.remove()
+            raise
+
+        mended.enter(SWAP)
+        await self.directory.sync_later()
+        segment.close()
+        self.keep(file_name(segment.base_offset, LOG_SUFFIX))
+        segment.remove()
+        mended.enter("")
+        await self.directory.sync_later()
+        return mended
+
+    async def _copy_intact(self, segment: Segment, expected: ExpectedSegment, writer: SegmentWriter, torn_offset: Offset) -> None:
+        with closing(SegmentReader.open(self.directory.files, segment.path())) as reader:
+            async for piece in salvage(reader, expected, ends_early=False):
+                if isinstance(piece, Salvaged):
+                    writer.append(piece.header, piece.content)
+                elif piece.start < torn_offset:
+                    writer.append_placeholder(Placeholder.MISSING, piece)
+                else:
+                    return
+
+    def keep(self, name: str) -> None:
+        """Take a file out of the log, and keep it for a while."""
+        kept_name = self.damage.name_to_keep(name, now_ms=self.clock.wall_ms())
+        self.directory.files.rename(self.directory.file(name), self.directory.file(kept_name))
+
+    async def keep_tail(self, segment: Segment, expected: ExpectedSegment) -> None:
+        """Keep a copy of the bytes behind the segment's end, if they have intact batches and there is room.
+
+        A power loss leaves such bytes. So does damage just before a crash, and then they may be the only copy.
+        """
+        with closing(SegmentReader.open(self.directory.files, segment.path())) as reader:
+            pieces = salvage(reader, expected, ends_early=True, position=segment.size_bytes)
+            if await anext(pieces, None) is None:
+                return
+            if not await has_room(self.directory.files, self.directory.path, reader.size_bytes - segment.size_bytes):
+                return
+            kept_name = self.damage.name_to_keep(file_name(segment.base_offset, LOG_SUFFIX), now_ms=self.clock.wall_ms())
+            logger.warning("%s has intact batches behind a damaged one: they are kept in %s", segment.path(), kept_name)
+            with closing(self.directory.files.open(self.directory.file(kept_name), create=True)) as copy:
+                for position in range(segment.size_bytes, reader.size_bytes, WINDOW_BYTES):
+                    copy.write_at(position - segment.size_bytes, (await reader.read(position, WINDOW_BYTES),))
+                await copy.sync_later()

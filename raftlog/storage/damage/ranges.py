@@ -1,0 +1,186 @@
+"""The offsets of one log that are closed to readers, because their records are damaged.
+
+`raftlog-damage.json` keeps them across a restart. The file exists only while there are some, and it
+is written before a damaged segment is replaced. It may name too much, but never too little: the
+repair inspects each segment that it names, and opens what is intact.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterable
+from typing import Final, Literal
+
+import msgspec
+
+from raftlog.errors import RecordsDamaged, RecordsLost, StorageError
+from raftlog.ids import Offset
+from raftlog.storage import checked_json
+from raftlog.storage.checkpoints import RebuiltFile
+from raftlog.storage.handles import PartitionDirectory
+
+DAMAGE_FILE: Final = "raftlog-damage.json"
+DAMAGED_SUFFIX: Final = ".damaged"  # A damaged file that is kept: `NAME.TIME_MS.damaged`.
+OFFSET_MAX: Final = 2**63 - 1
+
+logger = logging.getLogger(__name__)
+
+
+class DamagedRange(msgspec.Struct, frozen=True, kw_only=True):
+    """Offsets that readers do not get."""
+
+    start_offset: Offset
+    end_offset: Offset
+    reason: str
+    # The batches look intact, but may differ from those of the other replicas. No inspection can
+    # tell, so only a copy of the whole log, or the operator, opens the range.
+    is_doubtful: bool = False
+    is_outdated: bool = False  # The doubt is that the log comes from an old copy of a disk.
+    is_confirmed: bool = False  # An inspection has found the damage. Otherwise a read has only suspected it.
+
+    def overlaps(self, offsets: range) -> bool:
+        return self.start_offset < offsets.stop and offsets.start < self.end_offset
+
+    def within(self, offsets: range) -> DamagedRange:
+        """Return the part of this range in `offsets`. It may be empty."""
+        start_offset = max(self.start_offset, offsets.start)
+        end_offset = min(self.end_offset, offsets.stop)
+        return msgspec.structs.replace(self, start_offset=start_offset, end_offset=end_offset)
+
+
+class StoredDamage(msgspec.Struct, frozen=True, kw_only=True):
+    """The content of the file."""
+
+    version: Literal[1] = 1
+    ranges: tuple[DamagedRange, ...] = ()
+    replay_offset: Offset | None = None
+
+
+NO_DAMAGE: Final = StoredDamage()
+
+
+class LogDamage:
+    """What is wrong with one log. It is true if there is something to repair."""
+
+    __slots__ = ("has_no_copy", "kept_names", "ranges", "rebuilt", "replay_offset", "stored")
+
+    def __init__(self) -> None:
+        self.ranges: tuple[DamagedRange, ...] = ()  # Sorted by their start.
+        # The producers and aborted transactions may be wrong from here on, because they were read
+        # from a log that lacked batches. They are read again when the log is whole.
+        self.replay_offset: Offset | None = None
+        self.has_no_copy = False  # All other replicas have answered, and none has the records.
+        self.kept_names: tuple[str, ...] = ()  # The damaged files in the log's directory.
+        self.rebuilt: tuple[RebuiltFile, ...] = ()  # At the start. The repair reports them.
+        self.stored = NO_DAMAGE  # As on disk.
+
+    def __bool__(self) -> bool:
+        return bool(self.ranges) or self.replay_offset is not None
+
+    @property
+    def is_doubtful(self) -> bool:
+        return any(found.is_doubtful for found in self.ranges)
+
+    @property
+    def is_saved(self) -> bool:
+        return self.stored == StoredDamage(ranges=self.ranges, replay_offset=self.replay_offset)
+
+    def readable_end(self, start_offset: Offset, end_offset: Offset, log_name: object) -> Offset:
+        """Return where a read of this range must stop. Raises RecordsDamaged if it can't begin."""
+        for found in self.ranges:
+            if found.start_offset <= start_offset < found.end_offset:
+                raise self.error_for(range(found.start_offset, found.end_offset), found.reason, log_name)
+            if start_offset < found.start_offset:
+                return min(end_offset, found.start_offset)
+        return end_offset
+
+    def error_for(self, offsets: range, reason: str, log_name: object) -> RecordsDamaged:
+        error = RecordsLost if self.has_no_copy else RecordsDamaged
+        return error(f"offsets {offsets.start} to {offsets.stop - 1} of {log_name} are damaged: {reason}")
+
+    def covers(self, offsets: range) -> bool:
+        """True if all these offsets wait for an inspection or a repair already."""
+        checked = (found for found in self.ranges if not found.is_doubtful)
+        return any(found.start_offset <= offsets.start and offsets.stop <= found.end_offset for found in checked)
+
+    def needs_inspection(self, offsets: range) -> bool:
+        return any(found.overlaps(offsets) and not found.is_doubtful for found in self.ranges)
+
+    def confirmed_reason(self, offsets: range) -> str | None:
+        """Return what an inspection has found among these offsets, or None."""
+        confirmed = (found for found in self.ranges if found.is_confirmed and not found.is_doubtful)
+        return next((found.reason for found in confirmed if found.overlaps(offsets)), None)
+
+    def confirm(self, offsets: range, reason: str) -> None:
+        """Close all these offsets, for a reason that an inspection has found."""
+        self.replace(offsets, [DamagedRange(start_offset=offsets.start, end_offset=offsets.stop, reason=reason, is_confirmed=True)])
+
+    def add(self, found: DamagedRange) -> None:
+        if found not in self.ranges:
+            self._set((*self.ranges, found))
+
+    def replace(self, offsets: range, found: Iterable[DamagedRange]) -> None:
+        """Put what an inspection of `offsets` has found in the place of what was suspected there."""
+        kept = [old for old in self.ranges if old.is_doubtful]
+        for old in self.ranges:
+            if not old.is_doubtful:
+                kept.append(old.within(range(offsets.start)))
+                kept.append(old.within(range(offsets.stop, OFFSET_MAX)))
+        self._set((*kept, *found))
+
+    def keep_within(self, offsets: range) -> None:
+        """Forget the offsets that the log no longer has."""
+        self._set(found.within(offsets) for found in self.ranges)
+
+    def end_doubt(self) -> None:
+        self._set(found for found in self.ranges if not found.is_doubtful)
+
+    def end_outdated(self) -> None:
+        self._set(found for found in self.ranges if not found.is_outdated)
+
+    def replay_from(self, offset: Offset) -> None:
+        if self.replay_offset is None or offset < self.replay_offset:
+            self.replay_offset = offset
+
+    def _set(self, ranges: Iterable[DamagedRange]) -> None:
+        filled = (found for found in ranges if found.start_offset < found.end_offset)
+        self.ranges = tuple(sorted(filled, key=lambda found: found.start_offset))
+        self.has_no_copy = self.has_no_copy and bool(self.ranges)
+
+    def load(self, directory: PartitionDirectory) -> None:
+        """Read the file. If it is damaged itself, the whole log is inspected before it is read."""
+        path = directory.file(DAMAGE_FILE)
+        try:
+            self.stored = checked_json.decode(directory.files.read(path), StoredDamage)
+        except (ValueError, StorageError) as error:
+            logger.warning("%s can't be read, so the whole log is checked: %s", path, error)
+            reason = f"{DAMAGE_FILE} can't be read"
+            unknown = DamagedRange(start_offset=0, end_offset=OFFSET_MAX, reason=reason)
+            self.stored = StoredDamage(ranges=(unknown,), replay_offset=0)
+        self._set(self.stored.ranges)
+        self.replay_offset = self.stored.replay_offset
+
+    async def save(self, directory: PartitionDirectory) -> None:
+        """Bring the file up to date. Raises StorageError."""
+        current = StoredDamage(ranges=self.ranges, replay_offset=self.replay_offset)
+        if self.is_saved:
+            return
+        if self:
+            await directory.files.replace_later(directory.file(DAMAGE_FILE), checked_json.encode(current))
+        else:
+            directory.remove(DAMAGE_FILE)
+            await directory.sync_later()
+        self.stored = current
+
+    def name_to_keep(self, name: str, *, now_ms: int) -> str:
+        """Return the name under which a damaged file is kept, and remember it."""
+        while (kept_name := f"{name}.{now_ms}{DAMAGED_SUFFIX}") in self.kept_names:
+            now_ms += 1
+        self.kept_names += (kept_name,)
+        return kept_name
+
+
+def kept_since_ms(kept_name: str) -> int:
+    """Return the wall time in the name of a damaged file, or OFFSET_MAX if it has none."""
+    time_ms = kept_name.removesuffix(DAMAGED_SUFFIX).rpartition(".")[2]
+    return int(time_ms) if time_ms.isdecimal() else OFFSET_MAX

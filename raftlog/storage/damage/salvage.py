@@ -1,0 +1,205 @@
+"""Finds the intact batches of a damaged segment, and the offsets that are missing between them.
+
+The CRC of a batch does not cover its base offset, length, leader epoch and magic byte. These can be
+derived from the neighbours and from the log's leader epochs, so such a batch is corrected. It is
+not lost.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections.abc import AsyncIterator
+from typing import Final, NamedTuple
+
+from raftlog.environment import Buffer
+from raftlog.errors import CorruptMessage, UnsupportedForMessageFormat
+from raftlog.ids import Offset
+from raftlog.protocol.batches import (
+    CRC_START,
+    HEADER_BYTES,
+    MAGIC,
+    PREFIX_BYTES,
+    BatchHeader,
+    pack_before_crc_start,
+    parse_header,
+    verify,
+)
+from raftlog.protocol.checksum import crc32c
+from raftlog.storage.damage.inspection import NEVER, ExpectedSegment, has_known_epoch
+from raftlog.storage.damage.segment_reader import SegmentReader
+from raftlog.storage.indexes import RELATIVE_OFFSET_MAX
+
+SEARCH_BYTES: Final = 64 * 1024  # Searched for a header in one turn of the event loop.
+BATCHES_PER_SLICE: Final = 100
+BYTES_PER_SLICE: Final = 1024 * 1024
+BATCH_BYTES_MAX: Final = 128 * 1024 * 1024  # A larger length is damaged. No request is that large.
+
+
+class Salvaged(NamedTuple):
+    """An intact batch."""
+
+    header: BatchHeader
+    content: Buffer
+    is_corrected: bool = False
+
+
+class _Candidate(NamedTuple):
+    """A batch with the right CRC. The rest of its header may be wrong."""
+
+    batch: Salvaged
+    follows_damage: bool
+
+
+async def salvage(reader: SegmentReader, expected: ExpectedSegment, *, ends_early: bool, position: int = 0) -> AsyncIterator[Salvaged | range]:
+    """Yield the intact batches and the missing offsets of a segment from byte `position` on, in order.
+
+    `ends_early` is True if an inspection has found a valid gap before the next segment.
+    """
+    next_offset = expected.base_offset
+    is_after_damage = False
+    async for candidate, following in _with_following(_candidates(reader, expected, position)):
+        is_after_damage |= candidate.follows_damage
+        batch = _placed(candidate, following, next_offset, expected)
+        if batch is None:
+            is_after_damage = True
+            continue
+        if is_after_damage and next_offset < batch.header.base_offset:
+            yield range(next_offset, batch.header.base_offset)
+        yield _with_known_epoch(batch, following, expected)
+        next_offset = batch.header.end_offset
+        is_after_damage = False
+    if expected.is_end_known and next_offset < expected.end_offset and not ends_early:
+        yield range(next_offset, expected.end_offset)
+
+
+def _placed(candidate: _Candidate, following: _Candidate | None, next_offset: Offset, expected: ExpectedSegment) -> Salvaged | None:
+    """Return the batch with its true base offset, or None if that is not known."""
+    header = candidate.batch.header
+    end_offset_max = expected.end_offset if expected.is_end_known else expected.base_offset + RELATIVE_OFFSET_MAX
+    is_inside = next_offset <= header.base_offset and header.end_offset <= end_offset_max
+    if is_inside and header.base_offset == next_offset:
+        return candidate.batch
+
+    following_offset = expected.end_offset if following is None else following.batch.header.base_offset
+    fills_the_space = next_offset + header.last_offset_delta + 1 == following_offset
+    if fills_the_space and following_offset <= end_offset_max:
+        return _corrected(candidate.batch, header._replace(base_offset=next_offset))
+
+    # If the following batch is behind this one's predecessor, too, then that batch is the wrong one.
+    overlaps_following = following is not None and next_offset <= following_offset < header.end_offset
+    return candidate.batch if is_inside and not overlaps_following else None
+
+
+def _with_known_epoch(batch: Salvaged, following: _Candidate | None, expected: ExpectedSegment) -> Salvaged:
+    """Give a batch the epoch that the log has for it, unless the next batch contradicts the log, too."""
+    header = batch.header
+    if has_known_epoch(header, expected.epochs):
+        return batch
+    if following is not None and not has_known_epoch(following.batch.header, expected.epochs):
+        return batch
+    return _corrected(batch, header._replace(leader_epoch=expected.epochs.epoch_at(header.last_offset)))
+
+
+def _corrected(batch: Salvaged, header: BatchHeader) -> Salvaged:
+    start = pack_before_crc_start(header.base_offset, header.length, header.leader_epoch, header.magic, header.crc)
+    return Salvaged(header, start + batch.content[CRC_START:], is_corrected=True)
+
+
+async def _with_following(candidates: AsyncIterator[_Candidate]) -> AsyncIterator[tuple[_Candidate, _Candidate | None]]:
+    current = None
+    async for following in candidates:
+        if current is not None:
+            yield current, following
+        current = following
+    if current is not None:
+        yield current, None
+
+
+async def _candidates(reader: SegmentReader, expected: ExpectedSegment, position: int) -> AsyncIterator[_Candidate]:
+    """Yield each batch that has its CRC, and skip the bytes between them."""
+    end = min(reader.size_bytes, expected.size_bytes)
+    follows_damage = False
+    slice_position = position
+    slice_count = 0
+    while position < end:
+        batch = await batch_at(reader, position, end)
+        if batch is None:
+            next_position = await _next_batch(reader, expected, position, end)
+            batch = await _reframed(reader, position, next_position)
+            if batch is None:
+                position = next_position
+                follows_damage = True
+                continue
+        yield _Candidate(batch, follows_damage)
+        position += len(batch.content)
+        follows_damage = False
+        slice_count += 1
+        if slice_count == BATCHES_PER_SLICE or position - slice_position >= BYTES_PER_SLICE:
+            slice_position, slice_count = position, 0
+            await asyncio.sleep(0)
+
+
+async def batch_at(reader: SegmentReader, position: int, end: int) -> Salvaged | None:
+    """Return the batch at `position` if it has its CRC, and ends at or before byte `end`."""
+    try:
+        header = parse_header(await reader.read(position, HEADER_BYTES))
+        if header.magic != MAGIC or not HEADER_BYTES <= header.size_bytes <= min(end - position, BATCH_BYTES_MAX):
+            return None
+        content = await reader.read(position, header.size_bytes)
+        return Salvaged(verify(content), content)
+    except (CorruptMessage, UnsupportedForMessageFormat):
+        return None
+
+
+async def _reframed(reader: SegmentReader, position: int, end: int) -> Salvaged | None:
+    """Return these bytes as one batch, if only its length or its magic byte is wrong."""
+    if not HEADER_BYTES <= end - position <= BATCH_BYTES_MAX:
+        return None
+    content = await reader.read(position, end - position)
+    header = parse_header(content)
+    if crc32c(content[CRC_START:]) != header.crc or header.last_offset_delta < 0:
+        return None
+    return _corrected(Salvaged(header, content), header._replace(length=len(content) - PREFIX_BYTES, magic=MAGIC))
+
+
+async def _next_batch(reader: SegmentReader, expected: ExpectedSegment, damaged_position: int, end: int) -> int:
+    """Return the position of the first intact batch after a damaged one, or `end`."""
+    # The value of a record may look like a batch. So the damaged batch's own length is tried first.
+    if end - damaged_position >= HEADER_BYTES:
+        claimed_end = damaged_position + parse_header(await reader.read(damaged_position, HEADER_BYTES)).size_bytes
+        if await _is_claim_true(reader, expected, range(damaged_position, claimed_end), end):
+            return claimed_end
+
+    pattern = _header_pattern(expected.base_offset)
+    for start in range(damaged_position + 1, end, SEARCH_BYTES):
+        chunk = bytes(await reader.read(start, SEARCH_BYTES + HEADER_BYTES))
+        for match in pattern.finditer(chunk):
+            if _may_belong(parse_header(chunk, match.start()), expected) and await batch_at(reader, start + match.start(), end):
+                return start + match.start()
+        await asyncio.sleep(0)
+    return end
+
+
+async def _is_claim_true(reader: SegmentReader, expected: ExpectedSegment, positions: range, end: int) -> bool:
+    """True if an intact batch follows these bytes, and continues the offsets of the damaged one."""
+    if not positions.start + HEADER_BYTES <= positions.stop < end:
+        return False
+    damaged = parse_header(await reader.read(positions.start, HEADER_BYTES))
+    following = await batch_at(reader, positions.stop, end)
+    if following is None or not _may_belong(following.header, expected):
+        return False
+    return following.header.base_offset == damaged.end_offset
+
+
+def _header_pattern(base_offset: Offset) -> re.Pattern[bytes]:
+    """Return a pattern for the start of a header: the high bytes of a base offset, and the magic byte."""
+    high_parts = {offset >> 32 for offset in (base_offset, min(base_offset + RELATIVE_OFFSET_MAX, NEVER))}
+    either = b"|".join(re.escape(part.to_bytes(4, "big")) for part in sorted(high_parts))
+    return re.compile(b"(?=(?:%s).{12}\x02.{44})" % either, re.DOTALL)
+
+
+def _may_belong(header: BatchHeader, expected: ExpectedSegment) -> bool:
+    end_offset_max = expected.end_offset if expected.is_end_known else NEVER
+    is_inside = expected.base_offset <= header.base_offset and header.end_offset <= end_offset_max
+    return is_inside and has_known_epoch(header, expected.epochs)

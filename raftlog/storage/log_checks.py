@@ -1,0 +1,231 @@
+"""The methods of a log that check its stored bytes, and close damaged ones to readers.
+
+A read that meets something wrong only suspects it: the whole segment is closed at once. The repair
+then inspects the segment, and opens what is intact. So a false alarm costs a moment, and no data.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Generator
+from contextlib import closing
+from typing import Final
+
+from raftlog.core.log.placeholders import is_missing
+from raftlog.environment import Buffer
+from raftlog.errors import (
+    ApiError,
+    CorruptMessage,
+    KafkaStorageError,
+    StorageError,
+    UnsupportedForMessageFormat,
+)
+from raftlog.ids import Offset
+from raftlog.protocol.batches import BatchHeader, parse_header, verify
+from raftlog.slices import in_slices
+from raftlog.storage.damage.inspection import (
+    BATCHES_PER_SLICE,
+    MISSING_REASON,
+    ExpectedSegment,
+    Inspection,
+    SegmentIndexes,
+    has_known_epoch,
+    inspect,
+)
+from raftlog.storage.damage.ranges import DamagedRange
+from raftlog.storage.damage.segment_reader import Pace, SegmentReader
+from raftlog.storage.indexes import OffsetIndex, TimeIndex
+from raftlog.storage.log_state import LogState
+from raftlog.storage.segment import Segment
+from raftlog.storage.segment_checksums import Layout
+from raftlog.storage.segment_files import INDEX_SUFFIX, TIME_INDEX_SUFFIX
+
+GAPS_TRUSTED_MS: Final = 60_000  # After an inspection. A reader needs one for each segment, not for each read.
+
+logger = logging.getLogger(__name__)
+
+
+class LogChecks(LogState):
+    """Checks batches that were read, and whole segments."""
+
+    def suspect(self, offset: Offset, reason: str, *, is_confirmed: bool = False) -> ApiError:
+        """Close the segment with this offset until it is inspected. Return the error for the reader."""
+        segment = self.segments.holding(offset)
+        offsets = self.offsets_of(segment)
+        if self.on_damage is None or self.segments.is_abandoned or not offsets:
+            return KafkaStorageError(f"{segment.path()} can't be read: {reason}")  # Nothing repairs this log.
+        if not self.damage.covers(offsets):
+            logger.log(
+                logging.ERROR if is_confirmed else logging.WARNING,
+                "%s is closed to readers until it is checked and repaired: %s",
+                segment.path(),
+                reason,
+            )
+            self.damage.add(DamagedRange(start_offset=offsets.start, end_offset=offsets.stop, reason=reason, is_confirmed=is_confirmed))
+            self.damage.has_no_copy = False
+            self.on_damage(self.topic_partition)
+        return self.damage.error_for(offsets, reason, self.topic_partition)
+
+    def offsets_of(self, segment: Segment) -> range:
+        return range(segment.base_offset, self.segments.end_of(segment, self.log_end_offset))
+
+    # --- batches that were read ---
+
+    async def check(self, batches: Buffer, *, start_offset: Offset, end_offset: Offset) -> None:
+        """Check the result of a read of this range, before anything acts on it.
+
+        Raises RecordsDamaged, KafkaStorageError. If segments change meanwhile, nothing is known.
+        """
+        changes = self.segments.changes
+        try:
+            has_gaps = await in_slices(self._has_gaps(batches, start_offset))
+        except (CorruptMessage, UnsupportedForMessageFormat) as error:
+            if changes == self.segments.changes:
+                raise self.suspect(start_offset, str(error)) from None
+            return
+        is_nothing_found = not len(batches) and start_offset < min(end_offset, self.log_end_offset)
+        if not has_gaps and not is_nothing_found:
+            return
+        segment = self.segments.holding(start_offset)
+        next_offset = self.offsets_of(segment).stop
+        await self._require_valid_gaps(segment)
+        if len(batches) and parse_header(batches).base_offset >= next_offset:
+            await self._require_valid_gaps(self.segments.holding(next_offset))
+
+    def _has_gaps(self, batches: Buffer, start_offset: Offset) -> Generator[None, None, bool]:
+        """Check each batch. Raises CorruptMessage, UnsupportedForMessageFormat. Works in slices."""
+        view = memoryview(batches)
+        has_gaps = False
+        position = 0
+        count = 0
+        previous: BatchHeader | None = None
+        while position < len(view):
+            header = verify(view, position)
+            if previous is None:
+                has_gaps = header.base_offset > start_offset
+            elif header.base_offset != start_offset:
+                if header.base_offset < start_offset:
+                    raise CorruptMessage(f"offset {header.base_offset} follows offset {start_offset - 1}")
+                has_gaps = True
+            if previous is None or header.leader_epoch != previous.leader_epoch:
+                self._require_known_epoch(header)
+            if header.record_count == 0 and is_missing(header):
+                raise CorruptMessage(MISSING_REASON)
+            start_offset = header.base_offset + header.last_offset_delta + 1
+            position += header.size_bytes
+            previous = header
+            count += 1
+            if count % BATCHES_PER_SLICE == 0:
+                yield
+        return has_gaps
+
+    def _require_known_epoch(self, header: BatchHeader) -> None:
+        if not has_known_epoch(header, self.epochs):
+            raise CorruptMessage(f"the batch at offset {header.base_offset} has leader epoch {header.leader_epoch}")
+
+    async def _require_valid_gaps(self, segment: Segment) -> None:
+        checked_ms = segment.gaps_checked_ms
+        if checked_ms is None or self._clock.monotonic_ms() - checked_ms > GAPS_TRUSTED_MS:
+            await self.require_intact(segment)
+
+    # --- whole segments ---
+
+    async def check_newest(self, segment: Segment) -> None:
+        """As `Segment.check_newest`. Raises RecordsDamaged if the segment can't be read."""
+        try:
+            await segment.check_newest()
+        except StorageError as error:
+            raise self.suspect(segment.base_offset, str(error)) from error
+
+    async def require_intact(self, segment: Segment) -> None:
+        """Inspect a segment now. Raises RecordsDamaged, KafkaStorageError."""
+        try:
+            found = await self.inspect(segment)
+        except StorageError as error:
+            raise KafkaStorageError(str(error)) from error
+        if found is not None and self.is_news(found):
+            raise self.suspect(segment.base_offset, found.reason)
+
+    def is_news(self, found: Inspection) -> bool:
+        """True if an inspection has found damage that readers could still meet."""
+        missing = (range(max(offsets.start, self.log_start_offset), offsets.stop) for offsets in found.missing)
+        is_known = all(self.damage.covers(offsets) for offsets in missing if offsets)
+        return found.problem is not None or found.is_aborted_wrong or not is_known
+
+    async def inspect(self, segment: Segment, *, pace: Pace | None = None) -> Inspection | None:
+        """Read a segment and its indexes. Return None if it is no longer part of the log.
+
+        With a `pace`, this reads the disk itself where it can. Raises StorageError if a file can't be opened.
+        """
+        while not segment.is_removed and self._failure is None:
+            state = (segment.cut_count, segment is self.segments.active)
+            try:
+                expected, found = await self._inspect_once(segment, pace)
+            except StorageError:
+                if segment.is_removed or self._failure is not None:
+                    return None
+                raise
+            # Appends and a roll do not change the bytes that were read. A truncation does.
+            is_unchanged = state[0] == segment.cut_count and (state[1] or segment is not self.segments.active)
+            if is_unchanged and not segment.is_removed:
+                self._remember(segment, expected, found)
+                return found
+        return None
+
+    async def _inspect_once(self, segment: Segment, pace: Pace | None) -> tuple[ExpectedSegment, Inspection]:
+        # The indexes are read first, so that they have no entries for batches that come later.
+        indexes, are_files_whole = await self._stored_indexes(segment)
+        if segment.is_removed:
+            raise StorageError(f"{segment.path()} was removed")
+        expected = self.expected(segment)
+        # To bypass the cache would write the newest records to disk first, and stall the appends.
+        bypasses_cache = pace is not None and expected.end_offset <= self.flusher.recovery_point
+        reader = SegmentReader.open(self._directory.files, segment.path(), pace=pace, bypasses_cache=bypasses_cache)
+        with closing(reader):
+            found = await inspect(reader, expected, indexes)
+        found.are_indexes_wrong |= not are_files_whole
+        return expected, found
+
+    async def _stored_indexes(self, segment: Segment) -> tuple[SegmentIndexes, bool]:
+        """Return the indexes as their files have them, and False if a file is missing or unreadable."""
+        written = segment.written_entry_counts()
+        is_required = segment.size_bytes > 0 and (segment is not self.segments.active or any(written))
+        contents = [await segment.read_index(suffix) for suffix in (INDEX_SUFFIX, TIME_INDEX_SUFFIX)]
+        if segment.has_stale_index_files or written != segment.written_entry_counts():
+            contents, is_required = [None, None], False  # The next flush writes them.
+        offsets = OffsetIndex.parse(segment.base_offset, contents[0] or b"")
+        times = TimeIndex.parse(segment.base_offset, contents[1] or b"")
+        is_short = len(offsets) < written[0] or len(times) < written[1]
+        are_files_whole = not is_required or (None not in contents and not is_short)
+        indexes = SegmentIndexes(
+            offsets=offsets, times=times, aborted=segment.aborted, are_complete=is_required and segment is not self.segments.active
+        )
+        return indexes, are_files_whole
+
+    def expected(self, segment: Segment) -> ExpectedSegment:
+        """Return what this log knows about a segment now."""
+        is_closed = segment is not self.segments.active
+        return ExpectedSegment(
+            base_offset=segment.base_offset,
+            end_offset=self.offsets_of(segment).stop,
+            size_bytes=segment.size_bytes,
+            epochs=self.epochs,
+            is_closed=is_closed,
+            layout=segment.layout if is_closed else None,
+            may_be_compacted=self.config.compacts or segment.base_offset < self.compacted_offset,
+        )
+
+    def _remember(self, segment: Segment, expected: ExpectedSegment, found: Inspection) -> None:
+        """Let the gaps of an intact segment count as valid. From now on, a checksum vouches for them."""
+        if found.problem is not None:
+            segment.gaps_checked_ms = None
+            return
+        has_gaps = found.has_gaps or found.ends_early
+        segment.ends_early = found.ends_early
+        segment.gaps_checked_ms = self._clock.monotonic_ms() if has_gaps else None
+        if expected.is_closed and (has_gaps or self.config.compacts or segment.layout is not None):
+            segment.layout = Layout(size_bytes=expected.size_bytes, end_offset=expected.end_offset, gaps_crc=found.gaps_crc)
+            try:
+                segment.write_checksums()
+            except StorageError as error:
+                logger.warning("the gaps of %s get no checksum: %s", segment.path(), error)

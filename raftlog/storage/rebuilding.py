@@ -1,0 +1,177 @@
+"""The methods of a log that build its derived files again: indexes, leader epochs, producers and the topic id."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+
+from raftlog.core.log.producers import ProducerStates
+from raftlog.errors import CorruptMessage, StorageError
+from raftlog.ids import NO_UUID, Offset
+from raftlog.protocol.batches import iterate_batches
+from raftlog.slices import in_slices, others_run
+from raftlog.storage import checkpoints
+from raftlog.storage.checkpoints import RebuiltFile
+from raftlog.storage.damage.epoch_scan import epochs_in
+from raftlog.storage.damage.inspection import Inspection
+from raftlog.storage.indexes import AbortedIndex
+from raftlog.storage.markers import end_marker
+from raftlog.storage.reading import LogReads
+from raftlog.storage.scanning import CHUNK_BYTES, Scan
+from raftlog.storage.segment import Segment
+from raftlog.storage.segment_files import ABORTED_INDEX_SUFFIX, CHECKSUMS_SUFFIX, INDEX_SUFFIX
+
+
+class LogRebuilds(LogReads):
+    """Each method raises StorageError and KafkaStorageError, and returns early if the log is cut meanwhile."""
+
+    async def save_damage(self) -> None:
+        if self._failure is None:
+            await self.damage.save(self._directory)
+
+    # --- the files of a segment ---
+
+    async def rebuild_segment_files(self, segment: Segment, found: Inspection) -> AsyncIterator[RebuiltFile]:
+        """Write the files again that belong to an intact segment, and yield those that were damaged."""
+        # An index that lacks entries is valid, and so is one that was written with another interval.
+        is_sparse = found.longest_unindexed_bytes > 2 * max(self.config.index_interval_bytes, segment.index_interval_bytes)
+        if (found.are_indexes_wrong or is_sparse) and await self._rebuild_indexes(segment) and found.are_indexes_wrong:
+            yield RebuiltFile(segment.path(INDEX_SUFFIX), "the offset index or the time index did not match the segment")
+        if found.are_epochs_wrong and await self._rebuild_epochs():
+            yield RebuiltFile(self._directory.file(checkpoints.LEADER_EPOCHS), "it did not match the batches")
+        if segment.is_removed or segment.has_stale_index_files:
+            return
+        for suffix in (ABORTED_INDEX_SUFFIX, CHECKSUMS_SUFFIX):
+            if not segment.is_stored_as_known(suffix):
+                segment.adopt_aborted(segment.aborted)
+                segment.write_indexes()
+                yield RebuiltFile(segment.path(suffix), "it differed from what this node has written")
+        segment.write_checksums()
+        if segment.has_unsynced_indexes and segment is not self.segments.active:
+            await segment.sync_all()
+
+    async def _rebuild_indexes(self, segment: Segment) -> bool:
+        if segment is self.segments.active:
+            self.roll()
+        if segment.is_removed or segment is self.segments.active:
+            return False
+        cut_count = segment.cut_count
+        rebuilt = self.segments.new_segment(segment.base_offset)
+        scan = Scan(0, segment.size_bytes, crc=False)
+        async for found in segment.chunks(scan):
+            if segment.is_removed or segment.cut_count != cut_count:
+                return False
+            for _, header, batch in found:
+                segment.note_times(header)
+                rebuilt.added(last_offset=header.last_offset, max_timestamp_ms=header.max_timestamp_ms, size_bytes=len(batch))
+        if segment.is_removed or segment.cut_count != cut_count or scan.problem is not None:
+            return False
+        rebuilt.seal()
+        segment.adopt_indexes(rebuilt)
+        segment.write_indexes()
+        await self.segments.load_indexes(segment)  # So they count among those that are in memory.
+        return True
+
+    async def _rebuild_epochs(self) -> bool:
+        """Take the epochs of the local records from their batches. Return whether they were others."""
+        changes, end_offset = self.segments.changes, self.log_end_offset
+        paths = [segment.path() for segment in self.segments.from_offset(0)]
+        found = await epochs_in(self._directory.files, paths)
+        if changes != self.segments.changes:
+            return False
+        before = self.epochs.entries()
+        older = [(epoch, start) for epoch, start in before if start < self.segments.bases[0]]
+        newer = [(epoch, start) for epoch, start in before if start >= end_offset]
+        self.epochs.clear()
+        for epoch, start_offset in (*older, *found.entries(), *newer):
+            self.epochs.assign(epoch, start_offset)
+        self.epochs.truncate_from_start(self.earliest_offset)
+        return self.epochs.entries() != before
+
+    # --- the files of the log ---
+
+    async def rebuild_log_files(self) -> list[RebuiltFile]:
+        """Write the small files of the log again that differ from what is known here, and return them."""
+        rebuilt = [RebuiltFile(path, "its checksum does not match") for path in await self._snapshots.remove_damaged()]
+        async with self._flushing:
+            if self._failure is not None:
+                return rebuilt
+            if self.flusher.written_epochs is not None and self._stored_epochs() != self.flusher.written_epochs:
+                self.flusher.forget_epochs()
+                rebuilt.append(RebuiltFile(self._directory.file(checkpoints.LEADER_EPOCHS), "it differed from what this node has written"))
+            if self.topic_id != NO_UUID and not self._has_stored_topic_id():
+                self.write_topic_id()
+                rebuilt.append(RebuiltFile(self._directory.file(checkpoints.PARTITION_METADATA), "it did not have the id of the topic"))
+        return rebuilt
+
+    def _stored_epochs(self) -> object:
+        path = self._directory.file(checkpoints.LEADER_EPOCHS)
+        try:
+            return checkpoints.read_epochs(self._directory.files, path).entries()
+        except StorageError:
+            return None
+
+    def _has_stored_topic_id(self) -> bool:
+        path = self._directory.file(checkpoints.PARTITION_METADATA)
+        try:
+            return checkpoints.read(self._directory.files, path, checkpoints.parse_partition_metadata) == self.topic_id
+        except StorageError:
+            return False
+
+    def write_topic_id(self) -> None:
+        """Write partition.metadata. The next flush brings it to disk."""
+        path = self._directory.file(checkpoints.PARTITION_METADATA)
+        checkpoints.replace_unsynced(self._directory.files, path, checkpoints.format_partition_metadata(self.topic_id))
+        self.segments.are_names_synced = self.flusher.is_identity_synced = False
+
+    # --- producers and transactions ---
+
+    async def replay_from(self, offset: Offset) -> bool:
+        """Read the producers and the aborted transactions again, from the segment with `offset` on.
+
+        Return False if the log was changed meanwhile. The log must have no damage. Raises CorruptMessage.
+        """
+        changes = self.segments.changes
+        start_offset = self.segments.holding(offset).base_offset
+        producers, next_offset = await in_slices(self._snapshots.read(now_ms=self._clock.expiry_ms(), offset_max=start_offset))
+        next_offset = max(next_offset, self.segments.bases[0])
+        aborted: dict[Segment, AbortedIndex] = {}
+        while changes == self.segments.changes and next_offset < self.log_end_offset:
+            next_offset = await self._replay_chunk(producers, next_offset, aborted)
+            if next_offset < self.log_end_offset:
+                await others_run()
+        if changes != self.segments.changes or self._failure is not None:
+            return False
+
+        # There is no pause from the last batch to here, so no append is missed.
+        self.producers = producers
+        for segment in self.segments.from_offset(start_offset):
+            replayed = aborted.get(segment, AbortedIndex())
+            if replayed.checksum() != segment.aborted.checksum():
+                segment.adopt_aborted(replayed)
+                segment.write_indexes()
+        self.segments.aborted_changed()
+        self._snapshots.truncate(start_offset)
+        self._snapshots.begin(producers, self.log_end_offset)
+        for segment in self.segments.from_offset(start_offset):
+            if segment.has_unsynced_indexes:
+                await segment.sync_all()
+        await self._directory.sync_later()
+        return True
+
+    async def _replay_chunk(self, producers: ProducerStates, offset: Offset, aborted: dict[Segment, AbortedIndex]) -> Offset:
+        """Replay the next batches, and return the offset after them. This reads also what is closed to readers."""
+        changes = self.segments.changes
+        batches = await self.segments.read_cold(offset, CHUNK_BYTES, None, True)
+        if changes != self.segments.changes:
+            return offset
+        if not len(batches):
+            raise CorruptMessage(f"offset {offset} of {self.topic_partition} can't be read")
+        now_ms = self._clock.expiry_ms()
+        for header, batch in iterate_batches(batches):
+            offset = header.end_offset
+            if header.producer_id < 0:
+                continue
+            ended = producers.update(header, base_offset=header.base_offset, now_ms=now_ms, marker=end_marker(header, batch))
+            if ended is not None:
+                aborted.setdefault(self.segments.holding(header.base_offset), AbortedIndex()).append(ended)
+        return offset

@@ -1,0 +1,14 @@
+"""Whether a disk has room for a copy."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from raftlog.environment import Files
+
+SPARE_BYTES: Final = 16 * 1024 * 1024  # Left free by a copy: a full disk would take the other partitions offline.
+
+
+async def has_room(files: Files, directory: str, size_bytes: int) -> bool:
+    """True if a copy of this size leaves SPARE_BYTES free. Raises StorageError."""
+    return (await files.space_later(directory)).usable_bytes >= size_bytes + SPARE_BYTES

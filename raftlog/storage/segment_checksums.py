@@ -1,0 +1,47 @@
+"""`OFFSET.raftlog-checksums`: the facts about a segment that its batches can't prove.
+
+The batches of most segments prove everything: each has a CRC, and each begins where the one before
+it ends. Such a segment has no checksum file. It gets one for either of two reasons:
+
+- Its offsets may have gaps, because the log is compacted. The file then has the segment's layout.
+- It has aborted transactions. The file then has a checksum of the `.txnindex`.
+
+Apache Kafka and earlier releases ignore the file, and may change the segment. So a layout counts
+only while the segment has the size that it names, and a `.txnindex` that differs is built again.
+"""
+
+from __future__ import annotations
+
+import struct
+from typing import Final, Literal
+from zlib import crc32
+
+import msgspec
+
+from raftlog.ids import Offset
+
+_GAP: Final = struct.Struct(">qq")
+
+
+class Layout(msgspec.Struct, frozen=True, kw_only=True):
+    """A closed segment as it was when it was known to be intact."""
+
+    size_bytes: int
+    end_offset: Offset  # Where the next segment began.
+    gaps_crc: int | None = None  # Made by `with_gap`. None until the segment is first inspected.
+
+
+class SegmentChecksums(msgspec.Struct, frozen=True, kw_only=True):
+    """The content of the file."""
+
+    version: Literal[1] = 1
+    layout: Layout | None = None
+    aborted_crc: int = 0  # Of the entries of the `.txnindex`. It is 0 if there are none.
+
+
+NO_CHECKSUMS: Final = SegmentChecksums()
+
+
+def with_gap(gaps_crc: int, *, start_offset: Offset, end_offset: Offset) -> int:
+    """Return the checksum of a segment's gaps after one more. That of no gaps is 0."""
+    return crc32(_GAP.pack(start_offset, end_offset), gaps_crc)
