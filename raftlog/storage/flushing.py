@@ -56,9 +56,9 @@ class LogFlusher:
         self._segments.are_names_synced = False
 
     @property
-    def written_epochs(self) -> object:
-        """The entries that the file of the leader epochs has, or None if that is not known."""
-        return self._written_epochs
+    def are_epochs_unknown(self) -> bool:
+        """True if the file of the leader epochs may be wrong. The next flush writes it."""
+        return self._written_epochs is None
 
     def forget_epochs(self) -> None:
         """Write the leader epochs with the next flush: their file gets other ones."""

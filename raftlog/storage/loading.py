@@ -445,6 +445,8 @@ class Loader:
             if behind is None and (aborted := file_name(segment.base_offset, ABORTED_INDEX_SUFFIX)) in names:
                 self.directory.remove(aborted)
             problem = await segment.recover(partial(self._recovered, segment), behind=behind)
+            if segment.layout is not None and segment.layout.size_bytes != segment.size_bytes:
+                segment.layout = None  # It is from before a truncation, and the crash has lost the newer one.
             last_offset = segment.last_offset
             end_offset = segment.base_offset if last_offset is None else last_offset + 1
             if problem is not None:

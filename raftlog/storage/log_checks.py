@@ -52,8 +52,8 @@ class LogChecks(LogState):
         """Close the segment with this offset until it is inspected. Return the error for the reader."""
         segment = self.segments.holding(offset)
         offsets = self.offsets_of(segment)
-        if self.on_damage is None or self.segments.is_abandoned or not offsets:
-            return KafkaStorageError(f"{segment.path()} can't be read: {reason}")  # Nothing repairs this log.
+        if self.segments.is_abandoned or not offsets:
+            return KafkaStorageError(f"{segment.path()} can't be read: {reason}")  # There is nothing to repair.
         if not self.damage.covers(offsets):
             logger.log(
                 logging.ERROR if is_confirmed else logging.WARNING,

@@ -22,6 +22,10 @@ from raftlog.storage.segments import LogSegments
 logger = logging.getLogger(__name__)
 
 
+def _nobody_repairs(name: TopicPartition) -> None:
+    """For a log that is in no log directory."""
+
+
 @mypyc_attr(allow_interpreted_subclasses=True)
 class LogState:
     """The segments, leader epochs and producers of one log, and where it begins and ends."""
@@ -53,7 +57,7 @@ class LogState:
         self.on_rolled: Callable[[TopicPartition], None] | None = None
         self.on_truncated: Callable[[TopicPartition], None] | None = None
         self.on_start_moved: Callable[[], None] | None = None
-        self.on_damage: Callable[[TopicPartition], None] | None = None  # None if nothing repairs this log.
+        self.on_damage: Callable[[TopicPartition], None] = _nobody_repairs
         self._directory = directory
         self._snapshots = loaded.snapshots
         self._clock = clock

@@ -95,7 +95,7 @@ class LogRebuilds(LogReads):
         async with self._flushing:
             if self._failure is not None:
                 return rebuilt
-            if self.flusher.written_epochs is not None and self._stored_epochs() != self.flusher.written_epochs:
+            if not self._has_stored_epochs():
                 self.flusher.forget_epochs()
                 rebuilt.append(RebuiltFile(self._directory.file(checkpoints.LEADER_EPOCHS), "it differed from what this node has written"))
             if self.topic_id != NO_UUID and not self._has_stored_topic_id():
@@ -103,12 +103,18 @@ class LogRebuilds(LogReads):
                 rebuilt.append(RebuiltFile(self._directory.file(checkpoints.PARTITION_METADATA), "it did not have the id of the topic"))
         return rebuilt
 
-    def _stored_epochs(self) -> object:
-        path = self._directory.file(checkpoints.LEADER_EPOCHS)
+    def _has_stored_epochs(self) -> bool:
+        """True if the file has the epochs of the records that are on disk, or is about to be written."""
+        if self.flusher.are_epochs_unknown or self.flusher.has_unsynced_cut:
+            return True
         try:
-            return checkpoints.read_epochs(self._directory.files, path).entries()
+            stored = checkpoints.read_epochs(self._directory.files, self._directory.file(checkpoints.LEADER_EPOCHS))
         except StorageError:
-            return None
+            return False
+        end_offset = self.flusher.recovery_point
+        stored.truncate_from_start(self.earliest_offset)
+        stored.truncate_from_end(end_offset)
+        return stored.entries() == [(epoch, start) for epoch, start in self.epochs.entries() if start < end_offset]
 
     def _has_stored_topic_id(self) -> bool:
         path = self._directory.file(checkpoints.PARTITION_METADATA)

@@ -211,7 +211,7 @@ class Scrubber:
         if not log.segments.is_abandoned:
             rebuilt = await log.rebuild_log_files()
             self._note_rebuilt(directory, rebuilt, name)
-            if rebuilt or log.flusher.written_epochs is None:
+            if rebuilt or log.flusher.are_epochs_unknown:
                 await log.flush()
         self._healer.wake(name)
 

@@ -11,6 +11,7 @@ from raftlog.ids import NO_LEADER_EPOCH, NO_NODE, LeaderEpoch, Offset, TopicId
 from raftlog.network.peers import PeerConnection
 from raftlog.protocol.batches import parse_header, verify
 from raftlog.protocol.replica_fetch import encode_partition
+from raftlog.storage.appending import UnverifiedBatch
 
 
 class StartsInBatch(Exception):
@@ -85,6 +86,8 @@ class FollowedPartition:
         first = parse_header(records)
         if first.base_offset < self.partition.log.log_end_offset < first.end_offset:
             verify(records)  # Before the log is deleted.
+            if first.end_offset > self.verified_offset:  # A damaged base offset looks the same.
+                raise UnverifiedBatch(f"the batch at offset {first.base_offset} of {self.partition.name} begins before the log's end")
             if self.partition.log.log_start_offset < self.partition.log.log_end_offset:
                 raise StartsInBatch(first.base_offset)
             self.start_at(first.base_offset)

@@ -66,6 +66,23 @@ async def close_lost_end(log: Log, environment: Environment, *, end_offset: Offs
     await log.flush()
 
 
+def close_exchanged(log: Log) -> None:
+    """Doubt the segments that have another size than their checksums name: they may be older versions."""
+    for segment, end_offset in log.segments.rolled():
+        if segment.layout is not None and segment.layout.size_bytes < segment.size_bytes:  # An inspection finds shorter ones.
+            reason = f"{segment.path()} has {segment.size_bytes} bytes, and had {segment.layout.size_bytes} when the node stopped"
+            log.damage.add(DamagedRange(start_offset=segment.base_offset, end_offset=end_offset, reason=reason, is_doubtful=True, is_confirmed=True))
+            log.damage.replay_from(segment.base_offset)
+
+
+def forget_layouts(log: Log) -> None:
+    """Apache Kafka or an earlier release has run, and may have compacted the segments. Raises StorageError."""
+    for segment, _ in log.segments.rolled():
+        if segment.layout is not None:
+            segment.layout = None
+            segment.write_checksums()
+
+
 async def close_outdated(log: Log, config: TopicConfig) -> None:
     """Let a compacted log from an old copy of a disk be copied again. Raises StorageError.
 

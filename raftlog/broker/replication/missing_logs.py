@@ -20,7 +20,7 @@ from raftlog.broker.replication.directory_assignments import Replica
 from raftlog.broker.replication.hosted import HostedPartitions
 from raftlog.config.node import Settings
 from raftlog.config.topic import TopicConfig
-from raftlog.core.metadata.features import LOG_REPORTS_FEATURE
+from raftlog.core.metadata.features import LOG_REPORTS_FEATURE, REPAIR_FEATURE
 from raftlog.core.metadata.image import Broker, MetadataImage
 from raftlog.core.metadata.image import Partition as PartitionImage
 from raftlog.errors import KafkaStorageError, StorageError
@@ -62,12 +62,14 @@ class MissingLogs(OccasionalWork):
         self._on_placed = on_placed
         self._on_accepted = on_accepted
         self._was_ours = False  # The last process before this one kept the inventories and the numbers of segments up to date.
+        self._kept_checksums = True  # It also kept the checksums of segments up to date.
         self._collided: set[TopicPartition] = set()  # They never had a log, because another one has their directory.
         self._unaccepted: dict[TopicPartition, None] = {}
 
     def note_predecessor(self, broker: Broker) -> None:
         """Look for old copies among the directories of an earlier registration. Kafka and earlier releases leave no trace in them."""
         self._was_ours = LOG_REPORTS_FEATURE in broker.features
+        self._kept_checksums = REPAIR_FEATURE in broker.features
         if self._was_ours and self._standing.note_registration(
             broker_epoch=broker.epoch, incarnation_id=broker.incarnation_id, directories=broker.directories
         ):
@@ -103,6 +105,9 @@ class MissingLogs(OccasionalWork):
             try:
                 if 0 < (log.topic_id.int ^ topic_id.int).bit_count() <= FLIPPED_BITS_MAX and log.topic_id.int >= RESERVED_UUIDS_MAX:
                     log.restore_topic_id(topic_id)
+                if not self._kept_checksums:
+                    lost_segments.forget_layouts(log)
+                lost_segments.close_exchanged(log)
                 if has_news and log.topic_id == topic_id:
                     config = TopicConfig.resolve(settings, image.topic_configs(name.topic))
                     await self._judge_log(directory, log, config, is_old_copy=is_old_copy, is_only_replica=len(state.replicas) == 1)
@@ -122,6 +127,8 @@ class MissingLogs(OccasionalWork):
             await lost_segments.close_lost_start(log, environment, start_offset=log.earliest_offset, is_only_replica=is_only_replica)
         if is_only_replica and name in directory.former_ends:
             await lost_segments.close_lost_end(log, environment, end_offset=directory.former_ends[name])
+            if not is_old_copy:  # The log now says exactly what it lacks, so it may lead without the operator's consent.
+                self._standing.doubtful.discard(name)
         if is_old_copy and not is_only_replica:
             await lost_segments.close_outdated(log, config)
         await log.save_damage()

@@ -105,7 +105,7 @@ def test_the_log_start_offset_survives_a_crash_and_failover(tmp_path: pathlib.Pa
             assert starts(one, two) == [35, 35]
             assert fetch_code(two, 34) is ErrorCode.offset_out_of_range
             text = (tmp_path / "broker-2" / "log-start-offset-checkpoint").read_text()
-            assert text == "0\n1\nt 0 35\n"
+            assert text.split() == ["0", "1", "t", "0", "35"]
 
     asyncio.run(main())
 
@@ -169,6 +169,7 @@ def test_a_damaged_batch_does_not_empty_the_log(tmp_path: pathlib.Path) -> None:
         async with brokers(tmp_path, 2) as (controller, (one, two)):
             await fail_over_to_node_2(controller, one, two)
             follower = FollowedPartition(two.manager._hosted.find(T0), leader_epoch=0)
+            follower.verified_offset = 2**60
             damaged = bytearray(batch("kept", "and", "read", base_offset=2))
             damaged[-1] ^= 1
             before = two.values()

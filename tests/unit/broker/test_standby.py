@@ -88,7 +88,9 @@ class Follower:
     @property
     def followed(self) -> FollowedPartition:
         (partition,) = self.broker.manager.hosted()
-        return FollowedPartition(partition, partition.leader_epoch)
+        followed = FollowedPartition(partition, partition.leader_epoch)
+        followed.verified_offset = 2**60  # The leader has checked its gaps.
+        return followed
 
     @property
     def end_offset(self) -> int:

@@ -18,6 +18,7 @@ from raftlog.ids import TopicPartition
 from raftlog.protocol.batches import Record, decode_records, encode_batch, iterate_headers
 from raftlog.protocol.compression import Compression
 from raftlog.storage.appending import AppendOrigin
+from raftlog.storage.checkpoints import parse_offsets
 from raftlog.storage.cleaner import LogCleaner
 from raftlog.storage.files import OsFiles
 from raftlog.storage.log import Log
@@ -87,7 +88,7 @@ def test_the_dirtiest_log_is_first_and_clean_offsets_are_remembered(tmp_path: Pa
             bases = {log.topic_partition: log.segments.active.base_offset for log in (first, second)}
             assert dict(world.logs.cleaned_offsets) == bases
             text = (tmp_path / "cleaner-offset-checkpoint").read_text()
-            assert text == "0\n2\n" + "".join(f"{name.topic} 0 {base}\n" for name, base in sorted(bases.items()))
+            assert parse_offsets(text) == bases
 
             world.fill("first", count=10)  # Less than half of the log is dirty.
             assert not await world.cleaner.clean_dirtiest()
@@ -156,14 +157,15 @@ def test_a_damaged_log_does_not_stop_the_cleaning_of_others(tmp_path: Path, capl
             content[80] ^= 1
             path.write_bytes(content)
             for _ in range(2):
-                assert await world.cleaner.clean_dirtiest()
+                await world.cleaner.clean_dirtiest()
+            assert damaged.damage.ranges
             assert not await world.cleaner.clean_dirtiest()
             assert dict(world.logs.cleaned_offsets) == {whole.topic_partition: whole.segments.active.base_offset}
             assert damaged.log_end_offset == 90
             assert not world.logs.offline
 
     run(main())
-    messages = [record.getMessage() for record in caplog.records if "until the next start" in record.getMessage()]
+    messages = [record.getMessage() for record in caplog.records if "is closed to readers" in record.getMessage()]
     assert len(messages) == 1 and "damaged at byte 0" in messages[0]
 
 

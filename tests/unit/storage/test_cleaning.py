@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 from storage_helpers import T0, ManualClock, config_of, last_end_offset, new_log, open_log, read_all, run
 
-from raftlog.errors import StorageError
+from raftlog.errors import RecordsDamaged, StorageError
 from raftlog.protocol.batches import Record, decode_records, encode_batch, iterate_headers
 from raftlog.protocol.compression import Compression
-from raftlog.storage.cleaning import Abandoned, LogCleaning, LogToClean, Uncleanable, assess
+from raftlog.storage.cleaning import Abandoned, LogCleaning, LogToClean, assess
 from raftlog.storage.log import Log
 from raftlog.storage.timestamps import offset_for_timestamp, offset_of_max_timestamp
 from raftlog.testing.simulation.memory_files import MemoryFiles
@@ -323,10 +323,10 @@ def test_a_damaged_segment_is_not_changed() -> None:
     log = filled(files)
     file = files.open(f"{DIRECTORY}/{0:020d}.log")
     file.write_at(70, (bytes((file.read_at(70, 1)[0] ^ 1,)),))
-    content = read_all(log)
-    with pytest.raises(Uncleanable, match="damaged at byte 0"):
+    content = files.read(f"{DIRECTORY}/{0:020d}.log")
+    with pytest.raises(RecordsDamaged, match="at byte 0"):
         clean(log, files)
-    assert read_all(log) == content
+    assert files.read(f"{DIRECTORY}/{0:020d}.log") == content
     assert not [name for name in names(files) if name.endswith((".cleaned", ".swap"))]
 
 

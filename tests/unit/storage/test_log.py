@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+import re
 import struct
 import uuid
 from pathlib import Path
@@ -55,7 +56,7 @@ def test_files_of_a_closed_log(tmp_path: Path) -> None:
     assert len(files["00000000000000000000.log"]) == 4 * size
     assert files["00000000000000000000.index"] == struct.pack(">iiiiii", 1, size, 2, 2 * size, 3, 3 * size)
     assert files["00000000000000000000.timeindex"] == struct.pack(">qiqiqi", T0 + 1, 1, T0 + 2, 2, T0 + 3, 3)
-    assert files["leader-epoch-checkpoint"] == b"0\n1\n2 0\n"
+    assert re.fullmatch(rb"0\n1\n2 0[ \t]{32}\n", files["leader-epoch-checkpoint"])  # Kafka ignores the checksum in the white space.
     assert files["partition.metadata"] == b"version: 0\ntopic_id: AAAAAAAAAAAAAAAAAPEWRw"
     header = parse_header(files["00000000000000000000.log"], 2 * size)
     assert (header.base_offset, header.leader_epoch) == (2, 2)
@@ -67,12 +68,16 @@ def test_topic_id_is_read_from_the_directory(tmp_path: Path) -> None:
     assert open_log(OsFiles(), directory, clean_shutdown=True).topic_id == TOPIC_ID
 
 
-def test_a_damaged_leader_epoch_checkpoint_is_named(tmp_path: Path) -> None:
+def test_a_damaged_leader_epoch_checkpoint_is_built_from_the_batches(tmp_path: Path) -> None:
     directory = tmp_path / "flights-3"
-    run(new_log(OsFiles(), str(directory)).close())
+    log = new_log(OsFiles(), str(directory))
+    for epoch in (2, 2, 5):
+        log.append_as_leader(encode_batch([Record(0, T0, None, b"v")]), leader_epoch=epoch, now_ms=T0)
+    run(log.close())
     (directory / "leader-epoch-checkpoint").write_text("nonsense\n")
-    with pytest.raises(StorageError, match="leader-epoch-checkpoint"):
-        open_log(OsFiles(), str(directory))
+    log = open_log(OsFiles(), str(directory), clean_shutdown=True, recovery_point=3)
+    assert log.epochs.entries() == [(2, 0), (5, 2)]
+    assert [file.path for file in log.damage.rebuilt] == [str(directory / "leader-epoch-checkpoint")]
 
 
 def test_preallocated_zeros_in_indexes_are_ignored(tmp_path: Path) -> None:

@@ -1,0 +1,160 @@
+"""Each kind of file, with each kind of damage, on a leader, a follower and a single node, running and stopped.
+
+After a scrub, each cell is healed, or has an exact report if no copy is left. No answer is silently wrong.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+from dataclasses import dataclass, replace
+
+import pytest
+
+from raftlog.broker.repair.scrubber import Selection
+from raftlog.ids import TopicPartition
+from raftlog.protocol.batches import iterate_headers
+from raftlog.testing.simulation import virtual_time
+from tests.simulation.damage.cells import Cell, cells_of, damage
+from tests.simulation.damage.lived import COMPACTED, PLAIN, Cluster, Lived, View, lived
+from tests.waiting import until
+
+PARTS = 240  # Of the cells. Each has every 240th.
+NAMES = (PLAIN, COMPACTED)
+
+
+@dataclass(frozen=True)
+class Place:
+    nodes: int
+    node_id: int
+    is_running: bool
+
+    def __str__(self) -> str:
+        role = "single node" if self.nodes == 1 else "leader" if self.node_id == 1 else "follower"
+        return f"{'running' if self.is_running else 'stopped'} {role}"
+
+
+PLACES = [Place(nodes, node_id, is_running) for nodes, node_id in ((3, 1), (3, 3), (1, 1)) for is_running in (False, True)]
+
+
+@functools.cache
+def all_cells() -> list[tuple[Place, Cell]]:
+    return [(place, cell) for place in PLACES for cell in cells_of(lived(place.nodes).disks[place.node_id])]
+
+
+class Trial:
+    def __init__(self, place: Place, cell: Cell, before: Lived) -> None:
+        self.place = place
+        self.cell = cell
+        self.before = before
+        self.cluster = Cluster(place.nodes)
+        self.lost: dict[TopicPartition, set[int]] = {name: set() for name in NAMES}  # The offsets that may be gone.
+
+    async def run(self) -> None:
+        cluster, node_id = self.cluster, self.place.node_id
+        await asyncio.sleep(self.before.time_s)
+        for each, disk in self.before.disks.items():
+            cluster.put_disk(each, disk)
+        if not self.place.is_running:
+            self._damage()
+        await self._start()
+        if self.place.is_running:
+            self._damage()
+
+        report = await cluster.scrub(node_id)
+        if self.place.nodes == 1:
+            await self._check_exact_report(report.damage)
+        await until(cluster.is_in_sync)
+        await self._check_all_replicas()
+
+        # The repair is on disk, and nothing is left to find.
+        await cluster.stop(node_id)
+        await self._start()
+        repair_count = cluster.broker(node_id).repairs.report().disks[0].repair_count
+        report = await cluster.scrub(node_id)
+        assert report.disks[0].repair_count == repair_count, report.disks[0].repairs[-1]
+        await self._check_all_replicas()
+        await cluster.stop_all()
+
+    async def _start(self) -> None:
+        cluster = self.cluster
+        for node_id in set(cluster.node_ids) - set(cluster.running):
+            cluster.start(node_id)
+        await until(lambda: all(map(cluster.is_ready, cluster.node_ids)) or self._endings())
+        assert not self._endings()
+        await until(lambda: cluster.is_in_sync() and all(cluster.state(name).leader == 1 for name in NAMES))
+
+    def _endings(self) -> list[str]:
+        return [event for _, event in self.cluster.events if " ends: " in event]
+
+    def _damage(self) -> None:
+        directory = f"/node-{self.place.node_id}"
+        disk = self.before.disks[self.place.node_id]
+        positions = damage(self.cluster.disks[self.place.node_id], directory, self.cell, self.before.older_disks[self.place.node_id])
+        if self.place.nodes > 1 or not self.cell.path.endswith(".log"):
+            return
+        name = PLAIN if self.cell.path.startswith(str(PLAIN)) else COMPACTED
+        lost_end = int(self.cell.path.split("/")[1].split(".")[0])
+        is_after_hit = False
+        # The gaps of compaction next to a damaged batch count as lost, too: nothing says that they were gaps.
+        for position, header in iterate_headers(disk[f"{directory}/{self.cell.path}"]):
+            is_hit = position < positions.stop and positions.start < position + header.size_bytes
+            self.lost[name] |= set(range(lost_end, header.end_offset if is_hit else header.base_offset if is_after_hit else 0))
+            lost_end, is_after_hit = header.end_offset, is_hit
+
+    async def _check_exact_report(self, reported) -> None:
+        for name in NAMES:
+            offsets = {offset for each in reported if each.topic == name.topic for offset in range(each.start_offset, each.end_offset)}
+            view = await self.cluster.view(1, name)
+            assert offsets == {offset for closed in view.closed for offset in closed}
+            self._check_records(name, view, may_lack=offsets)
+            if not any(each.needs_whole_copy for each in reported) or not self._hides_its_place():
+                assert offsets <= self.lost[name], reported
+            self.lost[name] &= offsets
+            if offsets:
+                await self.cluster.broker(1).repairs.accept_loss(Selection(name.topic))
+
+    def _hides_its_place(self) -> bool:
+        """In a compacted segment, nothing tells which batch has a wrong offset, or which ones an older version has."""
+        return self.cell.damage == "older" or "base offset" in self.cell.damage
+
+    async def _check_all_replicas(self) -> None:
+        assert not self._endings()
+        for node_id in self.cluster.node_ids:
+            assert not self.cluster.broker(node_id).repairs.report().damage
+            for name in NAMES:
+                view = await self.cluster.view(node_id, name)
+                assert not view.closed
+                self._check_records(name, view, may_lack=self.lost[name])
+
+    def _check_records(self, name: TopicPartition, view: View, *, may_lack: set[int]) -> None:
+        right = self.before.views[name]
+        assert (view.start_offset, view.end_offset) == (right.start_offset, right.end_offset)
+        if name == COMPACTED and self.place.nodes > 1:
+            assert view.table == right.table
+            return
+        if self.cell.damage == "older" and name == COMPACTED:  # It has real records that compaction had removed since.
+            view = replace(view, records={offset: view.records[offset] for offset in view.records.keys() & right.records.keys()}, epochs={})
+        assert view.records.items() <= right.records.items()
+        assert right.records.keys() - view.records.keys() <= may_lack
+        assert view.epochs.items() <= right.epochs.items()
+
+
+def parts() -> list:
+    marks = ([] if part < 4 else pytest.mark.long if part < 12 else pytest.mark.soak for part in range(PARTS))
+    return [pytest.param(part, marks=mark) for part, mark in enumerate(marks)]
+
+
+@pytest.mark.parametrize("part", parts())
+def test_each_cell_is_healed_or_reported_exactly(part: int) -> None:
+    step = 37  # The first parts then have cells of all kinds.
+    for place, cell in all_cells()[part * step % PARTS :: PARTS]:
+        try:
+            virtual_time.run(try_cell(place, cell, lived(place.nodes)))
+        except AssertionError as error:
+            error.add_note(f"{place}, {cell}")
+            raise
+
+
+async def try_cell(place: Place, cell: Cell, before: Lived) -> None:
+    await Trial(place, cell, before).run()
