@@ -23,12 +23,26 @@ class Timer(Protocol):
     def cancel(self) -> None: ...
 
 
-class _Leads(NamedTuple):
-    """How far the wall clock is ahead of `expiry_ms`: the smallest value since `since_ms`, and in the period before."""
+class JumpDelay(NamedTuple):
+    """Follows a wall clock back at once, and ahead only when it has stayed there for a whole period.
+
+    A lead is how far the wall clock is ahead of a monotonic one. `lowest_ms` is the lowest lead
+    since `since_ms`, and `former_ms` that of the period before.
+    """
 
     since_ms: int
     lowest_ms: int
     former_ms: int
+
+    @property
+    def trusted_lead_ms(self) -> int:
+        return min(self.lowest_ms, self.former_ms)
+
+    def followed(self, *, now_ms: int, lead_ms: int, period_ms: int = TRUSTED_AFTER_MS) -> JumpDelay:
+        """Return the state after one more reading of the clocks."""
+        if now_ms - self.since_ms >= period_ms:
+            return JumpDelay(now_ms, lead_ms, self.lowest_ms)
+        return JumpDelay(self.since_ms, min(self.lowest_ms, lead_ms), self.former_ms)
 
 
 class Clock(Protocol):
@@ -36,15 +50,23 @@ class Clock(Protocol):
 
     The first two methods are enough for a clock. The others are for what expires: old records, sessions of clients, transactions.
     They are apart from the time between nodes, so that a clock can let a day pass for data while all heartbeats are still in time.
+
+    A node gets the clock of its machine, and gives its parts a `server.clock.cluster_clock.ClusterClock`.
     """
 
-    _leads: _Leads | None = None
+    is_shared: bool = False  # True if all nodes read this one object. They have nothing to compare then.
+    is_corrected: bool = False  # True if the last `wall_ms` was not the time of the machine.
+    _delay: JumpDelay | None = None
 
     def wall_ms(self) -> int:
         """Milliseconds since the Unix epoch, for timestamps. Do not use it for timeouts."""
 
     def monotonic_ms(self) -> int:
         """Milliseconds since an arbitrary start, for heartbeats, lags and timeouts between nodes. They never go back."""
+
+    def machine_ms(self) -> int:
+        """The machine's own wall time, even if it is wrong. Other programs on the machine see the same."""
+        return self.wall_ms()
 
     def expiry_ms(self) -> int:
         """Milliseconds since an arbitrary start, for what expires. They never go back."""
@@ -58,11 +80,9 @@ class Clock(Protocol):
         """
         now_ms = self.expiry_ms()
         lead_ms = self.wall_ms() - now_ms
-        leads = self._leads or _Leads(now_ms, lead_ms, lead_ms)
-        if now_ms - leads.since_ms >= TRUSTED_AFTER_MS:
-            leads = _Leads(now_ms, lead_ms, leads.lowest_ms)
-        self._leads = leads._replace(lowest_ms=min(leads.lowest_ms, lead_ms))
-        return now_ms + min(self._leads.lowest_ms, self._leads.former_ms)
+        delay = self._delay or JumpDelay(now_ms, lead_ms, lead_ms)
+        self._delay = delay.followed(now_ms=now_ms, lead_ms=lead_ms)
+        return now_ms + self._delay.trusted_lead_ms
 
     def call_later(self, delay_ms: float, callback: Callable[[], object]) -> Timer:
         """Call `callback` when something expires, after `delay_ms` of `expiry_ms`."""

@@ -35,6 +35,9 @@ INTERNAL_TOPICS: Final = frozenset({GROUP_METADATA_TOPIC, TRANSACTION_STATE_TOPI
 BROKERS_TOPICS: Final = INTERNAL_TOPICS | {REMOTE_METADATA_TOPIC}  # Only brokers write them, so the tools treat all as internal.
 
 MACHINE_SETTING: Final = "broker.machine"
+# Set for the nodes of `raftlog up`. They place replicas as if each had a machine, but they have one clock.
+# Earlier releases would refuse a variable that begins with RAFTLOG_.
+LOCAL_CLUSTER_VARIABLE: Final = "STARTED_BY_RAFTLOG_UP"
 # With a broker's id after it, this is a config that DescribeConfigs returns only if it is asked for: the machine in that registration.
 MACHINE_CONFIG_PREFIX: Final = "raftlog.machine.of."
 CLAIM_CONFIG_PREFIX: Final = "archive.claim.token."  # Configs of all brokers that prove that the cluster owns its archive.

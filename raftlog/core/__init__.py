@@ -9,4 +9,5 @@ sharing/        the records in flight of one share partition
 tiering/        the segments in the archive, and their formats
 security/       users, ACLs and quotas; token_bucket.py limits a rate
 telemetry/      the metrics that clients push
+clock_votes.py  the time of the majority of the machines
 """

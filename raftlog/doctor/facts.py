@@ -13,6 +13,7 @@ from raftlog.admin.acls import Acl
 from raftlog.ids import TopicPartition
 from raftlog.protocol.archive_report import ArchiveReport
 from raftlog.protocol.aside_report import AsideReport
+from raftlog.protocol.clocks import ClockReport
 from raftlog.protocol.health_report import HealthReport
 
 from .findings import Fix
@@ -169,6 +170,7 @@ class Facts:
     readings: Sequence[Reading] | None = None
     rebalances: Mapping[str, Sequence[int]] | None = None  # When each group has rebalanced lately, oldest first.
     clocks: Sequence[Clock] | None = None
+    clock_reports: Mapping[int, ClockReport] | None = None  # By the brokers that compare their clocks.
     transactions: Sequence[OpenTransaction] | None = None
     damages: Sequence[Damage] | None = None
     set_aside: Sequence[SetAside] | None = None

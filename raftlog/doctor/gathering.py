@@ -34,6 +34,7 @@ from .checks.nodes import SILENT_MS_MAX
 from .checks.schemas import TOPIC as SCHEMAS_TOPIC
 from .checks.schemas import has_protected_schemas
 from .checks.settings import SHARED_SETTINGS, TOPIC_SETTINGS
+from .clocks import clock_reports
 from .facts import Broker, Clock, Directory, Facts, OpenTransaction, Partition, Quorum, Setting, Voter
 from .growth import growth_of_replicas, largest_topic
 from .health import health_reports
@@ -319,6 +320,7 @@ PARTS: Final[Mapping[str, Callable[[Look], Any]]] = {
     "schema_acls": schema_acls_of,
     "archives": lambda look: archive_reports(look.brokers) if look.facts.is_raftlog else {},
     "health": lambda look: health_reports(look.brokers) if look.facts.is_raftlog else {},
+    "clock_reports": lambda look: clock_reports(look.brokers) if look.facts.is_raftlog else {},
     "directories": log_directories_of,
     "set_aside": lambda look: set_aside_in_cluster(look.session, look.brokers, look.facts),
     "transactions": transactions_of,

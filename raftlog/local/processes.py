@@ -5,7 +5,7 @@ from __future__ import annotations
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Final, TypeGuard
 
@@ -21,10 +21,10 @@ def raftlog_command(*arguments: str, python: str = sys.executable) -> list[str]:
     return [python, "-P", "-m", "raftlog_cli", *arguments]
 
 
-def start_process(command: Sequence[str], log_path: Path) -> Process:
+def start_process(command: Sequence[str], log_path: Path, *, variables: Mapping[str, str] | None = None) -> Process:
     """Start a process that ends with this one, and append its output to a file. See `start_child`."""
     with open_appending(log_path) as log:
-        return start_child(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+        return start_child(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, variables=variables)
 
 
 def is_running(process: Process | None) -> TypeGuard[Process]:

@@ -12,6 +12,7 @@ from enum import Enum
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from raftlog.ids import LOCAL_CLUSTER_VARIABLE
 from raftlog.system.processes import FORCED_STATUS, KILLED_STATUS, Process
 
 from .processes import is_running, raftlog_command, start_process, stop_processes
@@ -63,7 +64,8 @@ class NodeProcess:
 
     def start(self, *, now_s: float) -> None:
         """Start the process, its output appended to its log file."""
-        self.process = start_process(raftlog_command(*self.arguments, python=self.python), self.log_path)
+        command = raftlog_command(*self.arguments, python=self.python)
+        self.process = start_process(command, self.log_path, variables={LOCAL_CLUSTER_VARIABLE: "1"})
         self.state = NodeState.RUNNING
         self.started_s = now_s
 

@@ -14,7 +14,7 @@ from raftlog.extras import needed_for
 from raftlog.network.connection import ServerConnection
 from raftlog.network.security.certificates import TlsContext
 from raftlog.network.security.login_turns import LoginTurns
-from raftlog.network.security.sasl import Metadata
+from raftlog.network.security.sasl import Metadata, WallTime
 from raftlog.network.security.tls import TlsTransport, tls_problem
 from raftlog.network.session import Logins, OnRefused
 from raftlog.protocol.principals import Principal
@@ -27,7 +27,7 @@ _log = logging.getLogger(__name__)
 class Gate:
     """The checks of one listener."""
 
-    def __init__(self, settings: Settings, listener: str, metadata: Metadata, on_refused: OnRefused) -> None:
+    def __init__(self, settings: Settings, listener: str, metadata: Metadata, on_refused: OnRefused, wall_ms: WallTime) -> None:
         """`on_refused` gets the address of each client that is refused, and the reason.
 
         Raises ConfigError if the settings or their files are wrong.
@@ -39,7 +39,7 @@ class Gate:
             with needed_for("a login by client certificate"):
                 import cryptography  # noqa: F401
         self._names = CertificateNames(own.ssl_principal_mapping_rules)
-        self._logins = Logins(settings, listener, metadata, on_refused) if protocol.has_sasl else None
+        self._logins = Logins(settings, listener, metadata, on_refused, wall_ms) if protocol.has_sasl else None
         self._on_refused = on_refused
         self._turns = LoginTurns()
         self._handshakes = BackgroundTasks()

@@ -21,7 +21,7 @@ from raftlog.network.connection_budget import screen
 from raftlog.network.gate import Gate
 from raftlog.network.latencies import Latencies
 from raftlog.network.refusals import Refusals
-from raftlog.network.security.sasl import Metadata
+from raftlog.network.security.sasl import MACHINE_TIME, Metadata, WallTime
 from raftlog.system.sockets import CONNECT_OPTIONS, check_unshared
 
 IDLE_CHECKS_PER_LIMIT: Final = 10  # Checks for idle connections within connections.max.idle.ms.
@@ -45,11 +45,12 @@ class Listener:
         listener_name: str,
         settings: Settings,
         metadata: Metadata = MetadataImage,
+        wall_ms: WallTime = MACHINE_TIME,
         pause_ms_of: Callable[[str], int] = lambda host: 0,
         express: Express | None = None,
         slots: ConnectionSlots | None = None,
     ) -> None:
-        """`metadata` returns the newest image, which has the users.
+        """`metadata` returns the newest image, which has the users. Their delegation tokens expire by `wall_ms`.
 
         `pause_ms_of` gets the address of each new client, and returns for how long it must wait because of its quota.
         """
@@ -60,6 +61,7 @@ class Listener:
         self._name = listener_name
         self._settings = settings.for_listener(listener_name)
         self._metadata = metadata
+        self._wall_ms = wall_ms
         self._pause_ms_of = pause_ms_of
         self._express = express
         self._slots = slots
@@ -103,7 +105,7 @@ class Listener:
         """Accept connections. Raises RaftlogError if the address or the certificates can't be used."""
         if self._settings.protocol_of(self._name) is not SecurityProtocol.PLAINTEXT:
             try:
-                self._gate = Gate(self._settings, self._name, self._metadata, self._refusals.log)
+                self._gate = Gate(self._settings, self._name, self._metadata, self._refusals.log, self._wall_ms)
             except ConfigError as error:
                 raise ConfigError(f"listener {self._name}: {error}") from None
         try:

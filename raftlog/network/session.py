@@ -18,7 +18,7 @@ from raftlog.errors import ErrorCode
 from raftlog.extras import needed_for
 from raftlog.network.connection import Dispatcher, RequestContext, Response, ServerConnection
 from raftlog.network.security.login_turns import LoginTurns
-from raftlog.network.security.sasl import Exchange, LoginRefused, Metadata, Plain, Scram, Step, plain_users
+from raftlog.network.security.sasl import Exchange, LoginRefused, Metadata, Plain, Scram, Step, WallTime, plain_users
 from raftlog.protocol.apis import API_VERSIONS, ApiKey, api_name
 from raftlog.protocol.frames import MalformedFrame
 from raftlog.protocol.messages import Fields, decode_request, encode_response
@@ -32,17 +32,18 @@ OnRefused: TypeAlias = Callable[[str, str], None]
 class Logins:
     """How clients log in to one listener."""
 
-    def __init__(self, settings: Settings, listener: str, metadata: Metadata, on_refused: OnRefused) -> None:
+    def __init__(self, settings: Settings, listener: str, metadata: Metadata, on_refused: OnRefused, wall_ms: WallTime) -> None:
         """`on_refused` gets the address of each client that is refused, and the reason. Raises ConfigError."""
         self._listener = listener
         self._metadata = metadata
+        self._wall_ms = wall_ms
         self.on_refused = on_refused
         self.mechanisms: Mapping[str, Callable[[], Exchange]] = {}
         self.reconfigure(settings)
 
     def reconfigure(self, settings: Settings) -> None:
         """Use these mechanisms and users for the next logins. If they are wrong, raise ConfigError and keep the old ones."""
-        self.mechanisms = _mechanisms(settings, self._listener, self._metadata, self.mechanisms)
+        self.mechanisms = _mechanisms(settings, self._listener, self._metadata, self._wall_ms, self.mechanisms)
         self.settings = settings.for_listener(self._listener)
         self.lifetimes_ms = {name: settings.for_listener(self._listener, name).connections_max_reauth_ms for name in self.mechanisms}
 
@@ -177,7 +178,7 @@ class Session:
 
 
 def _mechanisms(
-    settings: Settings, listener: str, metadata: Metadata, present: Mapping[str, Callable[[], Exchange]]
+    settings: Settings, listener: str, metadata: Metadata, wall_ms: WallTime, present: Mapping[str, Callable[[], Exchange]]
 ) -> Mapping[str, Callable[[], Exchange]]:
     """Return the mechanisms that a listener offers. Each is a function that begins a login. Raises ConfigError.
 
@@ -188,7 +189,7 @@ def _mechanisms(
     check_mechanisms(listener, names)
     for name in names:
         if name in MECHANISMS:
-            offered[name] = partial(Scram, name, metadata, settings.delegation_token_secret_key)
+            offered[name] = partial(Scram, name, metadata, settings.delegation_token_secret_key, wall_ms)
         elif name in present and name == OAUTHBEARER:
             offered[name] = present[name]  # Its settings can't change at run time, and it has the keys of the identity provider.
         elif name == OAUTHBEARER:

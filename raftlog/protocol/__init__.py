@@ -9,6 +9,7 @@ control_records.py, consumer_protocol.py, principals.py    smaller formats
 aside_report.py, archive_report.py, health_report.py    what a broker tells `raftlog doctor`
 repair_requests.py, scrub_report.py   our own requests that check and repair replicas; what a broker has found
 log_ends.py       how the logs of replicas compare, and our own request that reports them
+clocks.py         our own request with which nodes compare their clocks
 declarations.py   how to declare a record type of an internal topic
 structures.py, primitives.py    what all of these are made of
 frames.py         messages in a stream of bytes

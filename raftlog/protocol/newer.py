@@ -16,6 +16,7 @@ from kio.static.constants import EntityType
 
 from raftlog.codes import ApiKey
 from raftlog.protocol import repair_requests
+from raftlog.protocol.clocks import CompareClocksRequest, CompareClocksResponse
 from raftlog.protocol.log_ends import REPORT_LOG_ENDS, ReportLogEndsRequest, ReportLogEndsResponse
 from raftlog.protocol.schema_modules import schema_module
 
@@ -31,6 +32,7 @@ class ApiVersionsRequest5(ApiVersionsRequest):
 _VERSIONS: Final[Mapping[str, int]] = {
     "api_versions": 5,
     "delete_groups": 3,
+    "raftlog_compare_clocks": 0,
     "raftlog_report_log_ends": 0,
     "raftlog_read_replica": 0,
     "raftlog_hand_over": 0,
@@ -43,6 +45,7 @@ _VERSIONS: Final[Mapping[str, int]] = {
 }
 _SCHEMAS: Final[Mapping[str, tuple[type, type]]] = {
     "api_versions": (ApiVersionsRequest5, ApiVersionsResponse),
+    "raftlog_compare_clocks": (CompareClocksRequest, CompareClocksResponse),
     "raftlog_report_log_ends": (ReportLogEndsRequest, ReportLogEndsResponse),
     "raftlog_read_replica": (repair_requests.ReadReplicaRequest, repair_requests.ReadReplicaResponse),
     "raftlog_hand_over": (repair_requests.HandOverRequest, repair_requests.HandOverResponse),
@@ -52,6 +55,7 @@ API_NAMES: Final[Mapping[int, str]] = {
     **api_key_map,
     int(ApiKey.STREAMS_GROUP_TOPOLOGY_DESCRIPTION_UPDATE): "streams_group_topology_description_update",
     int(ApiKey.UNREGISTER_CONTROLLER): "unregister_controller",
+    int(ApiKey.RAFTLOG_COMPARE_CLOCKS): "raftlog_compare_clocks",
     REPORT_LOG_ENDS: "raftlog_report_log_ends",
     int(ApiKey.RAFTLOG_READ_REPLICA): "raftlog_read_replica",
     int(ApiKey.RAFTLOG_HAND_OVER): "raftlog_hand_over",

@@ -187,7 +187,7 @@ class Quorum:
         node_id, voters = self._settings.node_id, self.voters.ids
         is_new = self._voter.journal.end_offset == 0 and not self._identity.has_lost_log  # In a new cluster all voters wait for each other.
         empty = set() if is_new else self._voter.members.returning | ({node_id} if self._identity.has_lost_log else set())
-        now_ms = self._environment.clock.wall_ms()
+        now_ms = self._environment.clock.machine_ms()  # A tool on this machine reads the report.
         missing = Missing(node_id=node_id, seen_ms=now_ms, voters=tuple(sorted(voters)), silent=silent, empty=tuple(sorted(empty & voters)))
         self._reports.report(missing, is_led=self.leadership.leader_id != NO_NODE, is_new=is_new)
 

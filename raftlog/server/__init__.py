@@ -11,6 +11,7 @@ log_file.py, log_levels.py             a node's rotated log, and its levels
 
 apis/            the declarations and handlers of all APIs, one family in each file
 dispatch/        how an API is declared, and how a request reaches its handler
+clock/           the time of the node, which is that of the majority of the machines
 authorization/   checks each request against the ACLs; answers.py builds the responses that refuse one
 service/         the node under systemd or in a container: notifications, probes, empty volumes
 metrics/         the metrics of the node; otlp.py has those of clients

@@ -46,6 +46,7 @@ from raftlog.environment import Environment
 from raftlog.ids import NodeId
 from raftlog.protocol.apis import ApiKey
 from raftlog.protocol.archive_report import ArchiveReport
+from raftlog.protocol.clocks import ClockReport
 from raftlog.quorum.membership.controllers import Controllers
 from raftlog.server.apis import APIS
 from raftlog.server.apis.acls import AclHandlers
@@ -71,6 +72,7 @@ from raftlog.server.apis.tokens import TokenHandlers
 from raftlog.server.apis.transactions import ProducerIdHandlers, TransactionHandlers, TransactionMarkerHandlers
 from raftlog.server.apis.users import UserHandlers
 from raftlog.server.authorization.access import Access
+from raftlog.server.clock.comparison import ClockComparison
 from raftlog.server.closing import Closing
 from raftlog.server.dispatch.api import NO_VERSION, Listeners
 from raftlog.server.dispatch.forwarding import Forwarding
@@ -109,6 +111,7 @@ class BrokerRole:
         access: Access | None,
         quotas: QuotaMeter,
         controllers: Controllers,
+        clocks: ClockComparison | None,
     ) -> None:
         self._settings = settings
         self._dynamic = dynamic
@@ -117,6 +120,7 @@ class BrokerRole:
         self._on_fatal = on_fatal
         self.is_refused = False  # The controller does not accept this broker any more.
         self._logs = logs
+        self._clocks = clocks
         self.metadata = metadata
         node_id = settings.node_id
         self._controllers = controllers
@@ -244,6 +248,7 @@ class BrokerRole:
             ConfigHandlers(
                 self._dynamic,
                 metadata=metadata,
+                clocks=self._clocks.report if self._clocks else ClockReport,
                 set_aside=self.replicas.aside.report,
                 health=self.replicas.health,
                 scrub=self.repairs.report,
@@ -343,6 +348,8 @@ class BrokerRole:
         lifecycle.start()
         await lifecycle.wait_until_registered(waits_for_quorum=waits_for_quorum)
         await self.metadata.wait_for(self._shows_registration, timeout_ms=METADATA_TIMEOUT_MS)
+        if self._clocks is not None:
+            await self._clocks.wait_for_majority()  # From here on, the broker writes timestamps.
         await self.replicas.missing.take_stock(self.metadata.image, self._settings)
         await self.replicas.aside.check_futures(self.metadata.image)
         self.replicas.apply_metadata(self.metadata.image, None)  # This image may be newer than the one it waited for.

@@ -23,6 +23,7 @@ from raftlog.quorum.quorum import Leadership, Quorum
 from raftlog.server.apis import APIS
 from raftlog.server.apis.acls import AclHandlers
 from raftlog.server.apis.brokers import BrokerHandlers
+from raftlog.server.apis.clocks import ClockHandlers
 from raftlog.server.apis.configs import ConfigHandlers
 from raftlog.server.apis.controllers import ControllerHandlers
 from raftlog.server.apis.features import FeatureHandlers
@@ -78,11 +79,13 @@ class ControllerRole:
         self.controller.attach(self.quorum)
         self.quorum.on_voters(controllers.use)
         self._log_handlers = MetadataLogHandlers(settings, quorum=self.quorum, cluster_id=cluster_id, clock=environment.clock)
+        self.clocks = ClockHandlers(environment.clock)
         forwarded = {api.key for api in APIS if api.is_forwarded}
         envelopes = ControllerHandlers(self.controller, controllers=controllers, cluster_id=cluster_id, forwarded=forwarded)
         families = (
             AclHandlers(settings, self.controller),
             BrokerHandlers(self.controller),
+            self.clocks,
             ElectionHandlers(self.controller),
             FeatureHandlers(settings, controller=self.controller, quorum=self.quorum),
             VoterHandlers(settings, quorum=self.quorum, cluster_id=cluster_id),

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Coroutine, Mapping
+from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
@@ -14,7 +15,7 @@ from raftlog.broker.cluster.metadata import MetadataFollower
 from raftlog.broker.cluster.metadata_fetcher import MetadataFetcher, WrongCluster
 from raftlog.config.node import Settings
 from raftlog.core.metadata.image import MetadataImage
-from raftlog.environment import Environment
+from raftlog.environment import Clock, Environment
 from raftlog.errors import RaftlogError, StorageError, WrongDirectory
 from raftlog.ids import NO_NODE, NodeId
 from raftlog.protocol.schema_modules import schema_module
@@ -22,6 +23,8 @@ from raftlog.quorum.membership.controllers import Controllers
 from raftlog.quorum.repair.lineage import lineage_of
 from raftlog.server.authorization.access import Access
 from raftlog.server.broker_role import LEAVE_TIMEOUT_MS, BrokerRole
+from raftlog.server.clock.cluster_clock import ClusterClock
+from raftlog.server.clock.comparison import ClockComparison
 from raftlog.server.closing import Closing
 from raftlog.server.controller_role import ControllerRole
 from raftlog.server.dispatch.quotas import QuotaMeter
@@ -31,6 +34,7 @@ from raftlog.storage import checkpoints, inventory
 from raftlog.storage.manager import LogManager
 
 UPLOADS_TIMEOUT_MS: Final = 2_500  # For the last uploads to the archive, which give up by themselves before that.
+SAVE_TIME_TIMEOUT_MS: Final = 1_000  # Without the file, the next start may only delay deletion by age.
 PARTS_CLOSE_TIMEOUT_MS: Final = 3_000  # The limit for all parts except the logs. Before that, handing over leadership takes up to LEAVE_TIMEOUT_MS.
 LOGS_CLOSE_TIMEOUT_MS: Final = (
     600_000  # Flushing thousands of logs to a slow disk takes time. If it is cut short, the next start has to check them all.
@@ -51,12 +55,19 @@ class Node:
     without it, the directory must be prepared already.
     """
 
-    def __init__(self, settings: Settings, environment: Environment, *, cluster_id: str | None = None, loop_watch: LoopWatch | None = None) -> None:
-        """`loop_watch` measures the event loop of this node, for the metrics."""
+    def __init__(
+        self,
+        settings: Settings,
+        environment: Environment,
+        *,
+        cluster_id: str | None = None,
+        loop_watch: LoopWatch | None = None,
+        is_local: bool = False,
+    ) -> None:
+        """`loop_watch` measures the event loop of this node, for the metrics. `is_local`: the whole cluster runs on this machine."""
         self.settings = settings
         self.loop_watch = loop_watch
         self.connection_slots = environment.connection_slots
-        self._environment = environment
         self._wanted_cluster_id = cluster_id
         self.cluster_id = ""
         self.logs: LogManager | None = None
@@ -69,6 +80,13 @@ class Node:
         self.metadata.may_follow = self._may_follow
         self.dynamic = DynamicSettings(settings)
         self.metadata.subscribe(self.dynamic.apply_metadata)  # Subscribed first, so that the other subscribers see the new settings.
+        self.clocks: ClockComparison | None = None
+        if not environment.clock.is_shared:
+            clock = ClusterClock(environment.clock)
+            environment = replace(environment, clock=clock)
+            self.clocks = ClockComparison(clock, settings, environment, controllers=self.controllers, image=lambda: self.image, is_local=is_local)
+            self.dynamic.subscribe(self.clocks.reconfigure_login)
+        self._environment = environment
         self.access = Access(settings) if settings.authorizer_class_name else None
         if self.access is not None:
             self.metadata.subscribe(self.access.follow)
@@ -83,6 +101,11 @@ class Node:
     @property
     def node_id(self) -> NodeId:
         return self.settings.node_id
+
+    @property
+    def clock(self) -> Clock:
+        """The clock that the parts of this node read."""
+        return self._environment.clock
 
     @property
     def image(self) -> MetadataImage:
@@ -128,8 +151,12 @@ class Node:
         self.cluster_id = self._identify()
         logger.info("node %d of cluster %s starts, with its data in %s", settings.node_id, self.cluster_id, ", ".join(settings.log_dirs))
         is_accepted = settings.is_controller and inventory.check_metadata_log(environment.files, settings, now_ms=environment.clock.wall_ms())
+        if self.clocks is not None:
+            self.clocks.resume()
         self.logs = LogManager(environment, settings)
         await self.logs.open(self.cluster_id, settings.node_id)
+        if self.clocks is not None:
+            self.clocks.start(self._online_directories)
         if is_accepted:  # This start may fail before it has created the metadata log.
             inventory.accept(environment.files, settings.metadata_directory)
         if settings.is_broker:
@@ -144,6 +171,7 @@ class Node:
                 access=self.access,
                 quotas=self.quotas,
                 controllers=self.controllers,
+                clocks=self.clocks,
             )
             await self.broker.open()
         if settings.is_controller:
@@ -160,6 +188,8 @@ class Node:
                 directory_id=self.logs.directories[0].id,
             )
             self.controller.controller.subscribe(self.metadata.publish)
+            if self.clocks is not None:
+                self.clocks.count_here = self.controller.clocks.count
             if self.broker is not None:
                 self.controller.quorum.on_peer_closed(self.broker.cluster.suspect)
             await self.controller.start()
@@ -203,6 +233,8 @@ class Node:
             if self.broker.tiering is not None:
                 await Closing(timeout_ms=UPLOADS_TIMEOUT_MS).take(("last uploads to the archive", self.broker.tiering.finish))
             await Closing(timeout_ms=LEAVE_TIMEOUT_MS).take(("handing leadership over", self.broker.leave))
+        if self.clocks is not None:
+            await Closing(timeout_ms=SAVE_TIME_TIMEOUT_MS).take(("saving the time", self.clocks.save))
         await self._close_parts(Closing(timeout_ms=PARTS_CLOSE_TIMEOUT_MS))
         if self.logs is not None:
             await Closing(timeout_ms=LOGS_CLOSE_TIMEOUT_MS).take(("logs", partial(self.logs.close, broker_epoch=self._broker_epoch())))
@@ -220,6 +252,8 @@ class Node:
 
     async def _close_parts(self, closing: Closing) -> None:
         await closing.take(("joining", self._stop_tasks))
+        if self.clocks is not None:
+            await closing.take(("comparing clocks", self.clocks.close))
         if self._metrics is not None:
             await closing.take(("metrics", self._metrics.close))
         if self.broker is not None:
@@ -242,6 +276,8 @@ class Node:
             await self.broker.join(waits_for_quorum=waits_for_quorum)
         else:
             await self.metadata.wait_for(lambda image: image.offset > 0, timeout_ms=2**31)
+            if self.clocks is not None:
+                await self.clocks.wait_for_majority()
         if not self._ready.done():
             self._ready.set_result(None)
 
@@ -290,7 +326,12 @@ class Node:
         self.fail("the metadata quorum was recovered, and may lack changes that this broker has seen: start this node again")
         return False
 
+    def _online_directories(self) -> list[str]:
+        return [] if self.logs is None else [directory.path for directory in self.logs.online]
+
     def _leader_is(self, node_id: NodeId) -> None:
+        if self.clocks is not None:
+            self.clocks.leader_is(node_id)
         if self.broker is not None:
             self.broker.controller_is(node_id)
 

@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from raftlog import compiled
+from raftlog.ids import LOCAL_CLUSTER_VARIABLE
 from raftlog.server.log_file import LogFile
 from raftlog.server.metrics.loop_watch import LoopWatch, TurnWatch
 from raftlog.server.service.managed import ManagedNode, ServiceOptions
@@ -193,7 +194,13 @@ async def _serve(settings: Settings, cluster_id: str | None, service: ServiceOpt
         clock=SystemClock(), random=random.Random(), files=OsFiles(), network=OsNetwork(), connection_slots=reserve_descriptors()
     )
     with LoopWatch(asyncio.get_running_loop()) as loop_watch:
-        node = Node(settings, environment, cluster_id=cluster_id, loop_watch=loop_watch if HAS_CPU_TIMER else None)
+        node = Node(
+            settings,
+            environment,
+            cluster_id=cluster_id,
+            loop_watch=loop_watch if HAS_CPU_TIMER else None,
+            is_local=LOCAL_CLUSTER_VARIABLE in os.environ,
+        )
         with closing(ManagedNode(node, environment, service)) as managed:
             return await _run_node(node, managed)
 

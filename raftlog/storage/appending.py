@@ -223,6 +223,8 @@ class LogAppends(LogState):
         segment = segments.active
         try:
             segment.write(buffers)
+            if self._clock.is_corrected:
+                segment.set_modified_ms(now_ms)
         except StorageError as error:
             self._undo_write(segment)
             raise KafkaStorageError(str(error)) from error

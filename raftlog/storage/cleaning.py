@@ -132,11 +132,14 @@ class LogCleaning:
             self._check()
         await self._learn()
         if self._keys.end_offset > self._dirt.first_dirty_offset or not self._dirt.dirty_bytes:  # The latter round only purges.
+            now_ms = self._clock.trusted_wall_ms()
+            # A new delete horizon is a timestamp. It must not be earlier because deletion is delayed.
+            delay_ms = max(self._clock.wall_ms() - now_ms, 0)
             survival = Survival(
                 self._keys,
                 is_last_of_producer=self._log.producers.is_last,
-                now_ms=self._clock.trusted_wall_ms(),
-                delete_retention_ms=self._log.config.delete_retention_ms,
+                now_ms=now_ms,
+                delete_retention_ms=self._log.config.delete_retention_ms + delay_ms,
                 may_purge=self._dirt.may_purge,
             )
             for group in self._groups():

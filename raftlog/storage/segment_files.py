@@ -274,6 +274,10 @@ class SegmentFiles:
             return timestamp_ms
         return max(timestamp_ms, self._directory.files.modified_ms(self.path()))
 
+    def set_modified_ms(self, modified_ms: int) -> None:
+        """Replace the time that a wrong machine clock gave the file. Records without a timestamp expire by it."""
+        self._directory.files.set_modified_ms(self.path(), modified_ms)
+
     def age_ms(self, now_ms: int) -> int:
         """Return the age of the newest record. If its timestamp is in the future, return that of the last write. May block."""
         newest_ms = self.newest_ms()

@@ -87,6 +87,8 @@ class AdvancedClock(Clock):
     It also works while a test has stopped `time.time` and `time.monotonic`, as freezegun does.
     """
 
+    is_shared = True
+
     def __init__(self, *, ahead_ms: int = 0) -> None:
         self.ahead_ms = ahead_ms
         self._expired_ms = 0  # All the time that was skipped. It stays when the wall clock is set back.

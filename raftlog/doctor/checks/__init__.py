@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 from ..certificates import check_certificates
 from ..facts import Facts
 from ..findings import Finding, Fix, Level
-from . import archive, aside, clients, disks, health, leaderless, machines, nodes, replicas, schemas, settings
+from . import archive, aside, clients, clocks, disks, health, leaderless, machines, nodes, replicas, schemas, settings
 
 
 class Check(NamedTuple):
@@ -56,7 +56,7 @@ CHECKS: Final[dict[str, Check]] = {
     "single-replicas": Check(replicas.check_single_replicas, ("brokers", "partitions")),
     "machines": Check(machines.check_machines, ("partitions", "broker_settings")),
     "voter-count": Check(nodes.check_voter_count, ("quorum",)),
-    "clocks": Check(nodes.check_clocks, ("clocks",)),
+    "clocks": Check(clocks.check_clocks, ("clocks",)),
     "leadership": Check(replicas.check_leadership, ("brokers", "partitions"), needs_controller=True),
     "placement": Check(replicas.check_placement, ("brokers", "partitions"), needs_controller=True),
     "transactions": Check(clients.check_transactions, ("transactions",)),

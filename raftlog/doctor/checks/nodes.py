@@ -1,4 +1,4 @@
-"""PURE checks of the nodes: whether they run, can be reached, agree with each other and have the right time."""
+"""PURE checks of the nodes: whether they run, can be reached, and agree with each other."""
 
 from __future__ import annotations
 
@@ -16,7 +16,6 @@ from ..findings import Finding, Fix, Level, listed
 NO_ANSWER: Final = "no answer"  # The reason that a WireClient gives for a time-out.
 SILENT_MS_MAX: Final = 5_000  # Voters ask the active controller for new records at least twice a second.
 BEHIND_MS_MAX: Final = 10_000
-CLOCK_MS_MAX: Final = 2_000
 BROKERS_FOR_VOTERS: Final = 3  # So many brokers are used by those who need to survive the loss of one.
 WITHOUT_CONTROLLER: Final = "Topics can't be changed, and a broker that fails is not replaced as leader."
 
@@ -157,18 +156,4 @@ def check_voter_count(facts: Facts) -> Iterator[Finding]:
             f"the cluster has {counted(count, 'controller')}",
             f"{meaning}, topics can't be changed and leaders can't be replaced.",
             (Fix("raftlog quorum add-voter NODE", "for a further controller"),),
-        )
-
-
-def check_clocks(facts: Facts) -> Iterator[Finding]:
-    """Clocks that differ from this machine's."""
-    wrong = [clock for clock in facts.clocks or () if abs(clock.ahead_ms) > CLOCK_MS_MAX]
-    if wrong:
-        differences = (f"{node} is {duration_text(abs(ahead) / 1000)} {'ahead' if ahead > 0 else 'behind'}" for node, ahead in wrong)
-        yield Finding(
-            Level.WARNING,
-            f"clocks differ from the one of this machine: {listed(differences)}",
-            "Timestamps, retention and the expiry of logins and offsets go by the clocks.",
-            (Fix("timedatectl set-ntp true", "on the machine whose clock is wrong"),),
-            tuple(clock.node for clock in wrong),
         )

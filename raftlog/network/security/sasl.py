@@ -8,7 +8,6 @@ from __future__ import annotations
 import base64
 import hmac
 import secrets
-import time
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Final, NamedTuple, Protocol, TypeAlias
 
@@ -17,6 +16,7 @@ from raftlog.core.metadata.image import MetadataImage
 from raftlog.core.metadata.records import DelegationTokenRecord
 from raftlog.core.security import scram
 from raftlog.core.security.tokens import is_expired, token_hmac
+from raftlog.environment import SystemClock
 from raftlog.protocol.frames import MalformedFrame
 from raftlog.protocol.principals import Principal
 from raftlog.text.jaas import parse_jaas
@@ -24,7 +24,10 @@ from raftlog.text.jaas import parse_jaas
 PLAIN_USER: Final = "user_"  # In sasl.jaas.config: user_alice="password".
 SCRAM_BYTES_MAX: Final = 4096  # The largest message of a client. Usernames are short.
 
+MACHINE_TIME: Final = SystemClock().wall_ms
+
 Metadata: TypeAlias = Callable[[], MetadataImage]
+WallTime: TypeAlias = Callable[[], int]  # Returns ms since the Unix epoch.
 _Keys: TypeAlias = tuple[bytes, bytes, bytes, int]  # Salt, stored key, server key, iterations.
 
 
@@ -87,8 +90,8 @@ class Scram:
     A client can also log in with a delegation token, whose id is then the username.
     """
 
-    def __init__(self, mechanism: str, metadata: Metadata, token_secret: str | None = None) -> None:
-        """`token_secret` is None if there are no delegation tokens.
+    def __init__(self, mechanism: str, metadata: Metadata, token_secret: str | None = None, wall_ms: WallTime = MACHINE_TIME) -> None:
+        """`token_secret` is None if there are no delegation tokens. They expire by `wall_ms`.
 
         Raises MalformedFrame if the users are not known yet: the client will try again.
         """
@@ -98,6 +101,7 @@ class Scram:
         self._kind = scram.MECHANISMS[mechanism]
         self._metadata = metadata
         self._token_secret = token_secret
+        self._wall_ms = wall_ms
         self._token: DelegationTokenRecord | None = None
         self._first: scram.ClientFirst | None = None
         self._challenge = scram.Challenge("", b"", 0)
@@ -139,11 +143,11 @@ class Scram:
         if self._token is None:
             return Step(answer, Principal("User", name))
         kind, _, owner = self._token.owner.partition(":")
-        return Step(answer, Principal(kind, owner, is_token=True), max(1, self._token.expiration_timestamp - _now_ms()))
+        return Step(answer, Principal(kind, owner, is_token=True), max(1, self._token.expiration_timestamp - self._wall_ms()))
 
     def _token_keys(self, token_id: str) -> _Keys:
         token, salt = self._metadata().tokens.get(token_id), secrets.token_bytes()
-        if token is None or not self._token_secret or is_expired(token, now_ms=_now_ms()):
+        if token is None or not self._token_secret or is_expired(token, now_ms=self._wall_ms()):
             return salt, secrets.token_bytes(), secrets.token_bytes(), scram.ITERATIONS_MIN
         self._token = token
         password = base64.b64encode(token_hmac(self._token_secret, token_id)).decode()
@@ -163,7 +167,3 @@ class Scram:
         model = users[min(users)]
         salt = hmac.digest(model.server_key, f"{self._mechanism} {name}".encode(), "sha512")[: len(model.salt)]
         return salt, secrets.token_bytes(), secrets.token_bytes(), model.iterations
-
-
-def _now_ms() -> int:
-    return time.time_ns() // 1_000_000

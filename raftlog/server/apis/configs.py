@@ -42,6 +42,8 @@ from raftlog.protocol.acls import Operation, ResourceType
 from raftlog.protocol.apis import ApiKey
 from raftlog.protocol.archive_report import ArchiveReport
 from raftlog.protocol.aside_report import AsideReport
+from raftlog.protocol.clocks import CONFIG_NAME as CLOCK_CONFIG_NAME
+from raftlog.protocol.clocks import ClockReport
 from raftlog.protocol.messages import Fields, decode_request, decode_response, encode_request_body, encode_response
 from raftlog.protocol.scrub_report import ScrubReport
 from raftlog.server import log_levels, otlp
@@ -67,12 +69,14 @@ class ConfigHandlers:
         dynamic: DynamicSettings,
         *,
         metadata: HasImage,
+        clocks: Callable[[], ClockReport] = ClockReport,
         set_aside: Callable[[], AsideReport] = AsideReport,
         health: Callable[[], health_report.HealthReport] = health_report.HealthReport,
         scrub: Callable[[], ScrubReport] | None = None,
         archive: Callable[[], Awaitable[ArchiveReport]] | None = None,
     ) -> None:
         self._archive = archive
+        self._clocks = clocks
         self._dynamic = dynamic
         self._set_aside = set_aside
         self._health = health
@@ -107,6 +111,8 @@ class ConfigHandlers:
                 entries = description.entries(resource.resource_type, resource.resource_name)
                 result["configs"] = [entry for entry in entries if entry["name"] in wanted] if wanted else entries
                 if resource.resource_type == RESOURCE_BROKER and resource.resource_name:
+                    if CLOCK_CONFIG_NAME in wanted:
+                        result["configs"].append(_report(CLOCK_CONFIG_NAME, self._clocks().format()))
                     if aside_report.CONFIG_NAME in wanted:
                         result["configs"].append(_report(aside_report.CONFIG_NAME, self._set_aside().format()))
                     if health_report.CONFIG_NAME in wanted:

@@ -100,6 +100,7 @@ def make_listeners(
             listener_name=endpoint.listener,
             settings=settings,
             metadata=lambda: metadata.image,
+            wall_ms=environment.clock.wall_ms,
             pause_ms_of=pause_ms_of,
             express=express,
             slots=environment.connection_slots,

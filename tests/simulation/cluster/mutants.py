@@ -50,6 +50,7 @@ from raftlog.storage.producer_snapshots import ProducerSnapshots
 from raftlog.storage.scanning import Scan
 from raftlog.testing.simulation.shrink import checkers_of
 from tests.simulation.cluster import (
+    clock_mutants,  # noqa: F401 - registers its own bugs
     compaction_mutants,  # noqa: F401 - registers its own bugs
     deletion_mutants,  # noqa: F401 - registers its own bugs
     disk_mutants,  # noqa: F401 - registers its own bugs

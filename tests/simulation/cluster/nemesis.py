@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 from collections.abc import Awaitable, Callable
 from typing import Final
 
@@ -14,6 +15,7 @@ from raftlog.testing.simulation.schedule import Fault, Plan
 from tests.simulation.cluster import hung_disks
 from tests.simulation.cluster.fragile import DiskFault, FragileCluster, of_all, of_metadata, second_disk, swaps, writes_of_metadata
 from tests.simulation.cluster.logged import BROKEN, FULL
+from tests.simulation.cluster.plans import DAY_MS
 
 LOOK_EVERY_S: Final = 0.1
 WHOLE_WAIT_S_MAX: Final = 20.0
@@ -26,6 +28,8 @@ DELIVERED_S: Final = 0.03  # After this time the last messages of a crashed vote
 OPERATIONS_UNTIL_CRASH_MAX: Final = 60
 SWAP_OPERATIONS_MAX: Final = 64  # A round of compaction, with the merge at its end.
 JUMP_MS_MAX: Final = 3_600_000
+WRONG_DAYS_MIN: Final = 10  # More than any retention.
+WRONG_DAYS_MAX: Final = 4000
 
 STORE_FAULTS: Final = {f"the store {fault.value}": fault for fault in StoreFault}
 HARMLESS: Final = frozenset(  # Faults in which no process ends.
@@ -43,6 +47,7 @@ HARMLESS: Final = frozenset(  # Faults in which no process ends.
         "pause",
         "pause leader",
         "clock jump",
+        "wrong clock",
         *STORE_FAULTS,
     }
 )
@@ -76,6 +81,8 @@ class Nemesis(nemesis.Nemesis):
             "fsync error": self._break_disk,
             "disk hangs": self._hang_disk,
             "clock jump": self._jump_clock,
+            "wrong clock": self._set_wrong_clock,
+            "wrong clock at a start": self._start_with_wrong_clock,
             "one disk fails": self._break_one_disk,
             **dict.fromkeys(STORE_FAULTS, self._break_store),
         }
@@ -297,6 +304,24 @@ class Nemesis(nemesis.Nemesis):
         self._cluster.store.set_fault(kind, chance=1.0 if kind is StoreFault.EMPTY else min(1.0, 0.1 + 1.5 * fault.measure))
         await asyncio.sleep(fault.for_s)
         self._cluster.store.set_fault(None)
+
+    async def _set_wrong_clock(self, fault: Fault) -> None:
+        """Set a wall clock days or years ahead or back, and correct it later."""
+        self._begin(fault)
+        share = fault.measure * 2 - 1
+        days = math.copysign(WRONG_DAYS_MIN + abs(share) * (WRONG_DAYS_MAX - WRONG_DAYS_MIN), share)
+        clock = self._cluster.clocks[fault.nodes[0]]
+        clock.skew_ms = round(days * DAY_MS)
+        await asyncio.sleep(fault.for_s)
+        clock.skew_ms = 0
+
+    async def _start_with_wrong_clock(self, fault: Fault) -> None:
+        if not self._cluster.is_ready(fault.nodes[0]):
+            return
+        await self._cluster.stop(fault.nodes[0])
+        # The node starts in a task of its own, so its clock is set before that.
+        self._start(fault.nodes)
+        await self._set_wrong_clock(fault)
 
     async def _jump_clock(self, fault: Fault) -> None:
         """Set the wall clock again and again, there and back, so that it happens in the middle of transactions. It ends up set once."""

@@ -22,6 +22,9 @@ HANGS_SHARE: Final = 0.3  # Share of seeds in which a disk hangs, if the run is 
 HANG_S_MAX: Final = 20.0
 SHARING_SHARE: Final = 0.4  # Share of seeds with a share group.
 PERMISSIONS_SHARE: Final = 0.3  # Share of seeds in which ACLs count, and change.
+WRONG_CLOCK_SHARE: Final = 0.4  # Share of seeds in which the clock of one node is wrong by days at times.
+WRONG_CLOCK_EVERY_S: Final = 10.0
+DAY_MS: Final = 86_400_000
 DRIFT_MAX: Final = 0.02
 SHAPES: Final = ((3, 3), (3, 3), (3, 3), (4, 3), (5, 5))  # (nodes, voters among them)
 
@@ -93,10 +96,25 @@ def plan(seed: int, *, until_s: float = FAULTS_UNTIL_S, windows: bool = False) -
     min_isr = random.Random(f"{seed} min.insync.replicas").choice((1, 2))
     drawn = Plan(seed, until_s, faults, nodes, voters, drifts, moves, transactions, permissions=permissions, sharing=sharing, min_isr=min_isr)
     drawn = replace(drawn, windows=windows)
+    if random.Random(f"{seed} wrong clock").random() < WRONG_CLOCK_SHARE:
+        drawn = with_wrong_clock(drawn)
     drawn = with_disks(drawn) if random.Random(f"{seed} disks").random() < DISKS_SHARE else drawn
     if until_s >= HANG_S_MAX and random.Random(f"{seed} hangs").random() < HANGS_SHARE:
         drawn = with_hung_disks(drawn)
     return durable(drawn) if random.Random(f"{seed} durable").random() < DURABLE_SHARE else drawn
+
+
+def with_wrong_clock(drawn: Plan) -> Plan:
+    """Return the plan with one node whose clock is far ahead or behind at times, from a start or later."""
+    chance = random.Random(f"{drawn.seed} wrong times")
+    node_id = chance.randint(1, drawn.nodes)
+    faults = list(drawn.faults)
+    for begin_s in range(1, int(drawn.until_s) - 5, int(WRONG_CLOCK_EVERY_S)):
+        kind = chance.choice(("wrong clock", "wrong clock at a start"))
+        at_s = round(begin_s + chance.uniform(0, 3), 3)
+        for_s = round(chance.uniform(2, 7), 3)
+        faults.append(Fault(at_s, kind, for_s, (node_id,), round(chance.random(), 6)))
+    return replace(drawn, faults=tuple(sorted(faults, key=lambda fault: fault.at_s)))
 
 
 def with_disks(drawn: Plan) -> Plan:

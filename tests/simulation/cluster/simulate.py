@@ -23,6 +23,7 @@ from raftlog.testing.simulation.shrink import Shrunk
 from tests.simulation.cluster import logged, permissions, share_workers, standbys, timeouts, turns
 from tests.simulation.cluster.checkers import Watch
 from tests.simulation.cluster.clients import Admin, Consumer, Producer
+from tests.simulation.cluster.clocks import ClockWatch
 from tests.simulation.cluster.configs import Configurer
 from tests.simulation.cluster.consumers import ConsumerMember
 from tests.simulation.cluster.copies import Copying
@@ -187,6 +188,7 @@ class Run:
         await admin.create_topic(RARE, partitions=RARE_PARTITIONS, replicas=3, configs=RARE_CONFIGS)
         deleter, eraser = Deleter(*self._client("deleter"), starts=self._starts), OffsetEraser(*self._client("eraser"), topic=TOPIC)
         watching = [loop.create_task(watch.run()), loop.create_task(self._starts.run())]
+        watching.append(loop.create_task(ClockWatch(cluster, self._plan, watch.problems.append).run()))
         configurer = Configurer(*self._client("configurer"), topic=TOPIC, node_id=1, port=cluster.bootstrap_ports()[0])
         movers = self._movers(watch)
         copying = [Copying(self._client, random.Random(f"{self._plan.seed} copying"), self._ledger)] if self._plan.transactions else []

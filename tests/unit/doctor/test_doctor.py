@@ -35,6 +35,7 @@ from raftlog.doctor.gathering import read_quorum
 from raftlog.ids import TopicPartition
 from raftlog.protocol.archive_report import ArchiveReport, Filling, Late, Problem, Stray
 from raftlog.protocol.aside_report import AsideReport, Kept, Waiting
+from raftlog.protocol.clocks import ClockReport
 from raftlog.protocol.health_report import HealthReport, HungDisk
 
 GIB = 1 << 30
@@ -432,6 +433,22 @@ def test_followers_that_cannot_reach_their_leader_are_not_blamed() -> None:
     for fix in (fix for finding in found for fix in finding.fixes):
         check_command(fix.command)
         assert "min.insync.replicas" not in fix.command
+
+
+def test_the_clock_that_the_others_outvote_is_named() -> None:
+    # Broker 2 was corrected after the last vote. Node 7 is only a controller.
+    seen = {2: 9000, 3: -86_400_000, 7: 60_000}
+    reports = {1: ClockReport(True, seen), 2: ClockReport(True, {}), 3: ClockReport(True, seen)}
+    (finding,) = examine(changed(clock_reports=reports))
+    assert finding.text == "clocks differ from those of the other machines: node 3 is 1d 0h behind and node 7 is 1m 0s ahead"
+    assert finding.subjects == ("node 3", "node 7")
+
+
+def test_two_clocks_that_disagree_blame_neither() -> None:
+    report = ClockReport.parse(ClockReport(False, {1: -60_000}).format())
+    (finding,) = examine(changed(clock_reports={1: report, 2: report}))
+    assert "no majority tells which is right" in finding.text
+    assert [fix.when for fix in finding.fixes] == ["on each machine"]
 
 
 def test_every_check_has_a_case() -> None:

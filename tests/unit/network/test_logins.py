@@ -211,8 +211,11 @@ def test_a_login_with_a_delegation_token() -> None:
     )
     image = MetadataImage(offset=1, tokens={"valid": valid, "old": old})
 
-    def log_in(name: str, code: bytes, *, secret: str | None = "secret", extension: str = f",{scram.TOKEN_EXTENSION}") -> Step:
-        client, exchange = ScramClient(["SCRAM-SHA-512"], name, base64.b64encode(code).decode()), Scram("SCRAM-SHA-512", lambda: image, secret)
+    def log_in(
+        name: str, code: bytes, *, secret: str | None = "secret", extension: str = f",{scram.TOKEN_EXTENSION}", cluster_ms: int = now_ms
+    ) -> Step:
+        client = ScramClient(["SCRAM-SHA-512"], name, base64.b64encode(code).decode())
+        exchange = Scram("SCRAM-SHA-512", lambda: image, secret, lambda: cluster_ms)
         first = client.get_client_first() + extension
         client.client_first_bare += extension
         client.set_server_first(exchange.step(first.encode()).answer.decode())
@@ -228,6 +231,7 @@ def test_a_login_with_a_delegation_token() -> None:
         ("none", token_hmac("secret", "none"), {}),
         ("valid", token_hmac("secret", "valid"), {"extension": ""}),
         ("valid", token_hmac("secret", "valid"), {"secret": None}),
+        ("valid", token_hmac("secret", "valid"), {"cluster_ms": now_ms + 600_001}),
     ):
         with pytest.raises(LoginRefused):
             log_in(name, code, **more)  # type: ignore[arg-type]

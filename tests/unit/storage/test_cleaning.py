@@ -10,7 +10,7 @@ import pytest
 from storage_helpers import T0, ManualClock, config_of, last_end_offset, new_log, open_log, read_all, run
 
 from raftlog.errors import StorageError
-from raftlog.protocol.batches import Record, decode_records, encode_batch, iterate_headers
+from raftlog.protocol.batches import Record, decode_records, encode_batch, iterate_batches, iterate_headers
 from raftlog.protocol.compression import Compression
 from raftlog.storage.cleaning import Abandoned, LogCleaning, LogToClean, Uncleanable, assess
 from raftlog.storage.log import Log
@@ -100,6 +100,18 @@ def test_the_last_record_of_each_key_stays() -> None:
     }
     again = dirt_of(log, cleaned_offset=dirt.end_offset)
     assert (again.dirty_bytes, again.ratio) == (0, 0.0)
+
+
+def test_a_delay_of_deletion_does_not_shorten_the_life_of_tombstones() -> None:
+    class DelayedClock(ManualClock):
+        def trusted_wall_ms(self) -> int:
+            return self.wall_ms() - 10**9
+
+    files = MemoryFiles()
+    log = filled(files)
+    clean(log, files, clock=DelayedClock())
+    horizons_ms = {header.delete_horizon_ms for header, _ in iterate_batches(read_all(log))}
+    assert horizons_ms - {None} == {T0 + log.config.delete_retention_ms}
 
 
 def test_every_offset_can_be_read_from() -> None:

@@ -84,7 +84,7 @@ class TransactionShard:
             if transaction.state.is_prepared:
                 self._unmarked.add(transactional_id)
             stored_ms = transaction.started_ms if _is_open(transaction) else transaction.updated_ms
-            age_ms = context.now.wall_ms - stored_ms - CLOCK_ERROR_MS_MAX
+            age_ms = context.now.trusted_wall_ms - stored_ms - CLOCK_ERROR_MS_MAX
             self._since_ms[transactional_id] = context.now.monotonic_ms - min(max(age_ms, 0), self._lifetime_ms(transaction))
             yield transactional_id
 

@@ -1,0 +1,90 @@
+"""Finds the majority's time from the clocks that nodes report to a controller.
+
+A clock is kept as its *lead*: how far it is ahead of the controller's monotonic clock. So the votes
+stay valid while time passes, and the controller's own wall clock is only one vote among them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+from raftlog.errors import ErrorCode
+from raftlog.ids import NodeId
+from raftlog.protocol.clocks import (
+    TOLERANCE_MS,
+    UNKNOWN_MS,
+    CompareClocksRequest,
+    CompareClocksResponse,
+    WrongClock,
+)
+
+VOTE_INTERVAL_MS: Final = 10_000
+VOTE_LIFETIME_MS: Final = 3 * VOTE_INTERVAL_MS
+TRANSIT_MS_MAX: Final = 1_000  # The time in a message that took longer is too old to use.
+WRONG_CLOCKS_MAX: Final = 32  # In one response.
+
+
+class Vote(NamedTuple):
+    machine: str | NodeId
+    lead_ms: int
+    confirmed_lead_ms: int | None
+    received_ms: int
+
+
+class ClockVotes:
+    """The newest vote of each node."""
+
+    def __init__(self) -> None:
+        self._votes: dict[NodeId, Vote] = {}  # The oldest one is first.
+
+    def count(self, request: CompareClocksRequest, *, now_ms: int) -> CompareClocksResponse:
+        """Take a node's vote, and return the result of all votes. `now_ms` is monotonic."""
+        if abs(now_ms - request.controller_ms) > TRANSIT_MS_MAX:
+            # After a pause of this process, all waiting requests would seem to be behind alike.
+            return CompareClocksResponse(error_code=ErrorCode.none, controller_ms=now_ms)
+        self._add(request, now_ms=now_ms)
+        newest_of_machines = {vote.machine: vote for vote in self._votes.values()}
+        leads_ms = _with_casting_vote(list(newest_of_machines.values()))
+        earliest_lead_ms = leads_ms[(len(leads_ms) - 1) // 2]
+        latest_lead_ms = leads_ms[len(leads_ms) // 2]
+        return CompareClocksResponse(
+            error_code=ErrorCode.none,
+            controller_ms=now_ms,
+            machine_count=len(newest_of_machines),
+            earliest_ms=now_ms + earliest_lead_ms,
+            latest_ms=now_ms + latest_lead_ms,
+            wrong_clocks=self._differing_from(latest_lead_ms),
+        )
+
+    def _add(self, request: CompareClocksRequest, *, now_ms: int) -> None:
+        self._votes = {
+            node_id: vote for node_id, vote in self._votes.items() if node_id != request.node_id and now_ms - vote.received_ms <= VOTE_LIFETIME_MS
+        }
+        is_confirmed = request.confirmed_ms != UNKNOWN_MS
+        self._votes[request.node_id] = Vote(
+            machine=request.machine or request.node_id,
+            lead_ms=request.machine_ms - now_ms,
+            confirmed_lead_ms=request.confirmed_ms - now_ms if is_confirmed else None,
+            received_ms=now_ms,
+        )
+
+    def _differing_from(self, lead_ms: int) -> tuple[WrongClock, ...]:
+        wrong = [
+            WrongClock(node_id=node_id, ahead_ms=vote.lead_ms - lead_ms)
+            for node_id, vote in self._votes.items()
+            if abs(vote.lead_ms - lead_ms) > TOLERANCE_MS
+        ]
+        return tuple(wrong[:WRONG_CLOCKS_MAX])
+
+
+def _with_casting_vote(votes: Sequence[Vote]) -> list[int]:
+    """Return the sorted leads. If their number is even, add the time that a majority confirmed earlier.
+
+    So two machines still know which of them is wrong while the third one is down.
+    """
+    leads_ms = [vote.lead_ms for vote in votes]
+    confirmed_ms = [vote.confirmed_lead_ms for vote in votes if vote.confirmed_lead_ms is not None]
+    if confirmed_ms and len(leads_ms) % 2 == 0:
+        leads_ms.append(sorted(confirmed_ms)[len(confirmed_ms) // 2])
+    return sorted(leads_ms)

@@ -1,0 +1,74 @@
+"""PURE checks of the clocks: those of the nodes against each other, and against that of this machine."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Final
+
+from raftlog.protocol.clocks import TOLERANCE_MS, ClockReport
+from raftlog.text.display import duration_text
+
+from ..facts import Clock, Facts
+from ..findings import Finding, Fix, Level, listed
+
+SYNCHRONIZE: Final = "timedatectl set-ntp true"
+
+
+def check_clocks(facts: Facts) -> Iterator[Finding]:
+    """Clocks that differ from those of the other nodes, or from this machine's."""
+    reports = facts.clock_reports or {}
+    is_confirmed = any(report.is_confirmed for report in reports.values())
+    if outvoted := _outvoted(reports):
+        yield _outvoted_finding(outvoted) if is_confirmed else _dispute_finding(outvoted)
+    if differing := [clock for clock in facts.clocks or () if abs(clock.ahead_ms) > TOLERANCE_MS]:
+        meaning = "Timestamps, retention and the expiry of logins and offsets go by the clocks."
+        if is_confirmed:
+            meaning += " Most machines of the cluster agree on its time, so check this machine first."
+        yield Finding(
+            Level.WARNING,
+            f"clocks differ from the one of this machine: {_differences(differing)}",
+            meaning,
+            (Fix(SYNCHRONIZE, "on the machine whose clock is wrong"),),
+            tuple(clock.node for clock in differing),
+        )
+
+
+def _outvoted(reports: Mapping[int, ClockReport]) -> list[Clock]:
+    """Return the clocks that differ from the cluster's time. A broker knows its own one best."""
+    ahead_ms = {
+        node: difference_ms
+        for broker, report in reports.items()
+        for node, difference_ms in report.ahead_ms.items()
+        if node == broker or node not in reports
+    }
+    return [Clock(f"node {node}", ahead_ms[node]) for node in sorted(ahead_ms)]
+
+
+def _outvoted_finding(clocks: Sequence[Clock]) -> Finding:
+    nodes = tuple(clock.node for clock in clocks)
+    return Finding(
+        Level.WARNING,
+        f"clocks differ from those of the other machines: {_differences(clocks)}",
+        "The nodes use the majority's time, so nothing expires early. Certificates, OAuth tokens "
+        "and clients on that machine still go by its own clock.",
+        (Fix(SYNCHRONIZE, f"on the machine of {listed(nodes)}"),),
+        nodes,
+    )
+
+
+def _dispute_finding(clocks: Sequence[Clock]) -> Finding:
+    return Finding(
+        Level.WARNING,
+        f"the clocks of the machines differ, and no majority tells which is right: {_differences(clocks)}",
+        "The nodes delete by the earlier clock, and write timestamps by the later one.",
+        (Fix(SYNCHRONIZE, "on each machine"),),
+        tuple(clock.node for clock in clocks),
+    )
+
+
+def _differences(clocks: Sequence[Clock]) -> str:
+    texts = []
+    for clock in clocks:
+        direction = "ahead" if clock.ahead_ms > 0 else "behind"
+        texts.append(f"{clock.node} is {duration_text(abs(clock.ahead_ms) / 1000)} {direction}")
+    return listed(texts)

@@ -1,0 +1,38 @@
+"""The private request with which nodes compare their clocks. See `server/clock`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import asdict
+from typing import Any
+
+from raftlog.core.clock_votes import ClockVotes
+from raftlog.environment import Clock
+from raftlog.network.connection import RequestContext
+from raftlog.protocol.acls import Operation
+from raftlog.protocol.apis import ApiKey
+from raftlog.protocol.clocks import CompareClocksRequest, CompareClocksResponse
+from raftlog.server.dispatch.api import Api, Listeners, answers
+
+
+class ClockHandlers:
+    """Counts the votes that reach this controller. Nodes send theirs to the leader of the quorum."""
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self._votes = ClockVotes()
+
+    def count(self, request: CompareClocksRequest) -> CompareClocksResponse:
+        return self._votes.count(request, now_ms=self._clock.monotonic_ms())
+
+    @answers(
+        Api(
+            ApiKey.RAFTLOG_COMPARE_CLOCKS,
+            (0, 0),
+            needs=Operation.CLUSTER_ACTION,
+            on=Listeners.CONTROLLER,
+            differs="Kafka does not have it.",
+        )
+    )
+    def compare_clocks(self, context: RequestContext, request: Any) -> Mapping[str, Any]:
+        return asdict(self.count(request))

@@ -1,0 +1,168 @@
+"""The clock that all parts of a node read. It gives two times, and each errs to its safe side.
+
+- `wall_ms` is for the timestamps that the node writes. If machines disagree, it is the later time.
+- `trusted_wall_ms` is for deleting by age. If machines disagree, it is the earlier time.
+
+Both are kept as *leads* over the monotonic clock. So the cluster's time continues while the node
+hears nothing from the others, whatever happens to the machine's wall clock.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final, NamedTuple
+
+from raftlog.environment import TRUSTED_AFTER_MS, Clock, JumpDelay, Timer
+from raftlog.protocol.clocks import TOLERANCE_MS, UNKNOWN_MS
+from raftlog.server.clock.saved_time import SavedTime
+
+MACHINES_TO_OUTVOTE: Final = 3  # With fewer, no majority can tell which clock is wrong.
+LONG_STOP_MS: Final = TRUSTED_AFTER_MS
+# The delay of a node that should hear from other machines, and does not. It must end at some time,
+# because the others may be of earlier releases, or Apache Kafka.
+UNHEARD_TRUSTED_AFTER_MS: Final = 24 * TRUSTED_AFTER_MS
+CHECKED_FOR_MS: Final = 100  # Within this time, `wall_ms` reads one clock of the machine, not two.
+
+
+class Agreement(NamedTuple):
+    """The result of a vote of several machines. `is_confirmed` if a majority has left no doubt."""
+
+    earliest_lead_ms: int
+    latest_lead_ms: int
+    is_confirmed: bool
+
+
+class ClusterClock(Clock):
+    """The time of the majority of the machines. Without other machines, it is that of this one."""
+
+    def __init__(self, machine: Clock) -> None:
+        self._machine = machine
+        # Requests read these often. This saves them a call.
+        self.monotonic_ms = machine.monotonic_ms  # type: ignore[method-assign]
+        self.expiry_ms = machine.expiry_ms  # type: ignore[method-assign]
+        self.machine_ms = machine.wall_ms  # type: ignore[method-assign]
+        self.on_jump: Callable[[], None] = lambda: None  # Called when the machine's clock was set.
+        self._agreement: Agreement | None = None
+        self._machine_count = 1
+        self._is_start_settled = False
+        self._machine_lead_ms = machine.wall_ms() - machine.monotonic_ms()
+        self._correction_ms = 0
+        self._checked_ms: int | None = None
+
+    def monotonic_ms(self) -> int:
+        return self._machine.monotonic_ms()
+
+    def call_later(self, delay_ms: float, callback: Callable[[], object]) -> Timer:
+        return self._machine.call_later(delay_ms, callback)
+
+    async def sleep_ms(self, delay_ms: float) -> None:
+        await self._machine.sleep_ms(delay_ms)
+
+    # --- timestamps ---
+
+    def wall_ms(self) -> int:
+        machine_ms = self.machine_ms()
+        if self._checked_ms is None or not 0 <= machine_ms - self._checked_ms < CHECKED_FOR_MS:
+            self._correct(machine_ms)
+        return machine_ms + self._correction_ms
+
+    def _correct(self, machine_ms: int) -> None:
+        """Compare the machine's clock with the cluster's time. One that agrees is used as it is."""
+        lead_ms = machine_ms - self.monotonic_ms()
+        error_ms = 0 if self._agreement is None else lead_ms - self._agreement.latest_lead_ms
+        self.is_corrected = abs(error_ms) > TOLERANCE_MS
+        self._correction_ms = -error_ms if self.is_corrected else 0
+        self._checked_ms = machine_ms
+        if abs(lead_ms - self._machine_lead_ms) > TOLERANCE_MS // 2:
+            self._machine_lead_ms = lead_ms
+            self.on_jump()
+
+    # --- deletion by age ---
+
+    def trusted_wall_ms(self) -> int:
+        now_ms = self.monotonic_ms()
+        return now_ms + self._followed_delay(now_ms).trusted_lead_ms
+
+    @property
+    def delay_ms(self) -> int:
+        """How far deletion by age lags behind the time that it will follow."""
+        now_ms = self.monotonic_ms()
+        return self._expiry_lead_ms(now_ms) - self._followed_delay(now_ms).trusted_lead_ms
+
+    def _followed_delay(self, now_ms: int) -> JumpDelay:
+        lead_ms = self._expiry_lead_ms(now_ms)
+        is_unheard = self._agreement is None and self._machine_count >= MACHINES_TO_OUTVOTE
+        period_ms = UNHEARD_TRUSTED_AFTER_MS if is_unheard else TRUSTED_AFTER_MS
+        delay = self._delay or JumpDelay(now_ms, lead_ms, lead_ms)
+        self._delay = delay.followed(now_ms=now_ms, lead_ms=lead_ms, period_ms=period_ms)
+        return self._delay
+
+    def _expiry_lead_ms(self, now_ms: int) -> int:
+        lead_ms = self.wall_ms() - now_ms
+        if self._agreement is None:
+            return lead_ms
+        return min(lead_ms, self._agreement.earliest_lead_ms)
+
+    def resume(self, saved: SavedTime) -> None:
+        """Continue with the time of the last run. The time since then counts as a jump of the clock."""
+        now_ms = self.monotonic_ms()
+        self._delay = JumpDelay(
+            since_ms=now_ms - saved.waited_ms,
+            lowest_ms=saved.next_ms - now_ms,
+            former_ms=saved.trusted_ms - now_ms,
+        )
+
+    def saved(self) -> SavedTime:
+        """Return what the next start needs for `resume`."""
+        now_ms = self.monotonic_ms()
+        delay = self._followed_delay(now_ms)
+        return SavedTime(
+            trusted_ms=now_ms + delay.trusted_lead_ms,
+            next_ms=now_ms + delay.lowest_ms,
+            waited_ms=now_ms - delay.since_ms,
+        )
+
+    def accept_short_stop(self) -> None:
+        """End the delay of a start if the stop was short, and no majority can confirm the time."""
+        if self._machine_count < MACHINES_TO_OUTVOTE and self.delay_ms <= LONG_STOP_MS:
+            self._settle_start()
+
+    def _settle_start(self) -> None:
+        """Trust the time that has passed since the last run. A later jump is delayed all the same."""
+        if not self._is_start_settled:
+            self._is_start_settled = True
+            self._delay = None
+            self.trusted_wall_ms()
+
+    # --- the other machines ---
+
+    @property
+    def is_confirmed(self) -> bool:
+        """True if a majority of the machines has agreed on the time since this node started."""
+        return self._agreement is not None and self._agreement.is_confirmed
+
+    def confirmed_ms(self) -> int:
+        """Return the present time by what a majority has confirmed, or UNKNOWN_MS."""
+        if self._agreement is None or not self._agreement.is_confirmed:
+            return UNKNOWN_MS
+        return self.monotonic_ms() + self._agreement.latest_lead_ms
+
+    def expect(self, machine_count: int) -> None:
+        """Set the number of the cluster's machines, with those that are down or never vote."""
+        self._machine_count = machine_count
+
+    def follow(self, *, earliest_ms: int, latest_ms: int, voter_count: int) -> None:
+        """Take over the result of a vote of `voter_count` machines, of which this is one."""
+        machine_count = max(self._machine_count, voter_count)
+        has_majority = 2 * voter_count > machine_count
+        is_confirmed = has_majority and latest_ms - earliest_ms <= TOLERANCE_MS
+        now_ms = self.monotonic_ms()
+        if voter_count == 1:
+            # This machine's own vote says nothing new. In a small cluster it may be the only one for good.
+            if machine_count < MACHINES_TO_OUTVOTE:
+                self._agreement = None
+        elif is_confirmed or not self.is_confirmed:
+            self._agreement = Agreement(earliest_ms - now_ms, latest_ms - now_ms, is_confirmed)
+        self._correct(self.machine_ms())
+        if is_confirmed and machine_count >= MACHINES_TO_OUTVOTE:
+            self._settle_start()

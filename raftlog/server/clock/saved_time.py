@@ -1,0 +1,96 @@
+"""The file `raftlog-clock` in a log directory: the time by which the node last deleted data.
+
+It has one line of JSON, and a line with the CRC-32C of that one. Kafka and earlier releases ignore
+it. If it is missing or damaged, the times of the other files tell when the node last ran.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+from collections.abc import Sequence
+from typing import Final
+
+import msgspec
+
+from raftlog.environment import Files
+from raftlog.errors import StorageError
+from raftlog.protocol.checksum import crc32c
+from raftlog.storage import checkpoints
+
+CLOCK_FILE: Final = "raftlog-clock"
+VERSION: Final = 1
+# Kafka and all releases write at least one of these when they stop.
+WRITTEN_AT_A_STOP: Final = (
+    checkpoints.CLEAN_SHUTDOWN,
+    checkpoints.RECOVERY_POINTS,
+    checkpoints.HIGH_WATERMARKS,
+)
+
+logger = logging.getLogger(__name__)
+
+
+class SavedTime(msgspec.Struct, frozen=True, kw_only=True):
+    """The state of a `JumpDelay`, with times since the Unix epoch."""
+
+    version: int = VERSION
+    trusted_ms: int  # Data has expired up to this time.
+    next_ms: int  # The time that is trusted next, when the present period of the delay is over.
+    waited_ms: int = 0  # How long the node has run in that period.
+
+    def format(self) -> bytes:
+        line = msgspec.json.encode(self)
+        return b"%s\n%08x\n" % (line, crc32c(line))
+
+    @classmethod
+    def parse(cls, content: bytes) -> SavedTime:
+        """Raises ValueError."""
+        line, _, checksum = content.partition(b"\n")
+        if checksum != b"%08x\n" % crc32c(line):
+            raise ValueError("its checksum is wrong")
+        try:
+            saved = msgspec.json.decode(line, type=cls)
+        except msgspec.DecodeError as error:
+            raise ValueError(str(error)) from None
+        if saved.version != VERSION:
+            raise ValueError(f"it has version {saved.version}, and this release reads {VERSION}")
+        return saved
+
+
+def read_saved_time(files: Files, directories: Sequence[str]) -> SavedTime | None:
+    """Return the time of the node's last run, or None if nothing shows one.
+
+    Call this before the node writes to the directories.
+    """
+    found = [saved for directory in directories if (saved := _read(files, directory))]
+    if found:
+        return max(found, key=lambda saved: saved.trusted_ms)
+    written_ms = []
+    for directory in directories:
+        for name in WRITTEN_AT_A_STOP:
+            with contextlib.suppress(StorageError):
+                if files.exists(f"{directory}/{name}"):
+                    written_ms.append(files.modified_ms(f"{directory}/{name}"))
+    if not written_ms:
+        return None
+    return SavedTime(trusted_ms=max(written_ms), next_ms=max(written_ms))
+
+
+def _read(files: Files, directory: str) -> SavedTime | None:
+    path = f"{directory}/{CLOCK_FILE}"
+    try:
+        return SavedTime.parse(files.read(path)) if files.exists(path) else None
+    except (StorageError, ValueError) as error:
+        logger.warning("%s is ignored, and will be written again: %s", path, error)
+        return None
+
+
+async def write_saved_time(files: Files, directories: Sequence[str], saved: SavedTime) -> None:
+    """Write the file to the first directory that takes it. An error is only logged."""
+    for directory in directories:
+        try:
+            await files.replace_later(f"{directory}/{CLOCK_FILE}", saved.format())
+        except StorageError as error:
+            logger.warning("the next start may delay deletion by age: %s", error)
+        else:
+            return

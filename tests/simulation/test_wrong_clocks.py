@@ -1,0 +1,153 @@
+"""One wrong clock expires nothing early, in whole clusters under the virtual clock."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from dataclasses import replace
+from unittest import mock
+
+import pytest
+
+from raftlog.errors import UnsupportedVersion
+from raftlog.network.peers import PeerConnection
+from raftlog.protocol.apis import ApiKey
+from raftlog.server.clock import cluster_clock
+from raftlog.server.clock.saved_time import CLOCK_FILE
+from raftlog.server.node import Node
+from raftlog.testing.simulation.schedule import Fault
+from tests.simulation.cluster import clock_mutants
+from tests.simulation.cluster.clock_runs import (
+    CHECKED_S,
+    MONTH_MS,
+    SCENES,
+    ClockRun,
+    Scene,
+    run_scene,
+)
+from tests.simulation.cluster.mutants import MUTANTS, hunt
+from tests.simulation.cluster.plans import Plan
+from tests.simulation.cluster.planting import around
+from tests.simulation.cluster.simulate import run_plan
+
+CLOCK_MUTANTS = [name for name, bug in MUTANTS.items() if bug.planted.__module__ == clock_mutants.__name__]
+
+pytestmark = pytest.mark.usefixtures("quiet")
+
+
+def play_alone(play: Callable[[ClockRun], Awaitable[None]]) -> None:
+    """Play a scene with a single node that was stopped a month ago."""
+
+    async def after_a_month(run: ClockRun) -> None:
+        run.watching.cancel()
+        await run.stop(1)
+        run.set_clocks(MONTH_MS, 1)
+        await play(run)
+
+    assert run_scene(Scene(after_a_month, nodes=1, voters=1), seed=1).problems == ()
+
+
+@pytest.mark.parametrize("name", SCENES)
+def test_a_scene_with_a_wrong_clock(name: str) -> None:
+    assert run_scene(SCENES[name], seed=1).problems == ()
+
+
+@pytest.mark.parametrize("name", CLOCK_MUTANTS)
+def test_a_planted_bug_is_caught(name: str) -> None:
+    caught = hunt(MUTANTS[name], seeds_max=1)
+    assert caught is not None, f"not detected: {MUTANTS[name].breaks}"
+    assert set(caught.checkers) & {"expires early", "expires late", "wrong timestamps"}, caught
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("measure", [0.1, 0.9], ids=["behind", "ahead"])
+def test_wrong_clocks_beside_all_clients(measure: float) -> None:
+    faults = (
+        Fault(1.0, "wrong clock at a start", 5.0, (1,), measure),
+        Fault(4.0, "kill", 1.0, (2,)),
+        Fault(7.0, "wrong clock", 3.0, (1,), measure),
+        Fault(7.5, "kill", 1.0, (3,)),
+    )
+    outcome = run_plan(Plan(1, 11.0, faults, nodes=3, voters=3, drifts=(), transactions=True))
+    assert outcome.problems == ()
+    assert outcome.kinds["wrong clock at a start"] == outcome.kinds["wrong clock"] == 1
+
+
+def test_the_delay_after_a_long_stop_counts_across_restarts() -> None:
+    period_s = 10
+
+    async def play(run: ClockRun) -> None:
+        starts = []
+        for _ in range(6):  # No run is as long as a period.
+            await run.start(1)
+            await asyncio.sleep(period_s / 2)
+            starts.append(run.logs()[1].log_start_offset)
+            await run.stop(1)
+        assert starts[:2] == [0, 0]
+        assert starts[-1] > 0
+
+    with mock.patch.object(cluster_clock, "TRUSTED_AFTER_MS", period_s * 1000):
+        play_alone(play)
+
+
+def test_retention_by_size_applies_during_the_delay() -> None:
+    async def play(run: ClockRun) -> None:
+        await run.start(1)
+        await run.check_nothing_expired()
+        log = run.logs()[1]
+        log.roll()
+        await run.write()
+        log.reconfigure(replace(log.config, retention_bytes=1))
+        await asyncio.sleep(CHECKED_S)
+        assert log.log_start_offset > 0
+
+    play_alone(play)
+
+
+@pytest.mark.parametrize("content", [None, b"", bytes(64)], ids=["missing", "empty", "zeroed"])
+def test_a_long_stop_is_noticed_without_the_file(content: bytes | None) -> None:
+    async def play(run: ClockRun) -> None:
+        disk, path = run.cluster.disks[1], f"/node-1/{CLOCK_FILE}"
+        assert disk.exists(path)
+        disk.remove(path)
+        if content is not None:
+            disk.replace(path, content)
+        for _ in range(2):  # The first start gives all other files the wrong time.
+            await run.start(1)
+            await run.check_nothing_expired()
+            await run.cluster.kill(1)
+
+    play_alone(play)
+
+
+def test_the_nodes_of_a_local_cluster_do_not_confirm_each_other() -> None:
+    async def play(run: ClockRun) -> None:
+        run.watching.cancel()
+        await run.stop(1, 2, 3)
+        run.set_clocks(MONTH_MS, 1, 2, 3)
+        await run.start(1, 2, 3)
+        await run.check_nothing_expired()
+
+    def local(right, self, *arguments, **options) -> None:
+        right(self, *arguments, **options, is_local=True)
+
+    with around(Node, "__init__", local):
+        assert run_scene(Scene(play), seed=1).problems == ()
+
+
+def test_beside_controllers_that_do_not_compare_clocks() -> None:
+    def without_the_request(right, self, api_key: int) -> int:
+        if api_key == ApiKey.RAFTLOG_COMPARE_CLOCKS:
+            raise UnsupportedVersion("the controller is of an earlier release")
+        return right(self, api_key)
+
+    async def play(run: ClockRun) -> None:
+        await run.stop(3)
+        run.set_clocks(MONTH_MS, 3)
+        await run.start(3)
+        await run.cluster.wait_until_whole()
+        await run.check_nothing_expired()
+        assert not run.report(3).is_confirmed
+
+    with around(PeerConnection, "version_of", without_the_request):
+        assert run_scene(Scene(play, voters=1), seed=1).problems == ()
