@@ -58,9 +58,9 @@ class ClockVotes:
         )
 
     def _add(self, request: CompareClocksRequest, *, now_ms: int) -> None:
-        self._votes = {
-            node_id: vote for node_id, vote in self._votes.items() if node_id != request.node_id and now_ms - vote.received_ms <= VOTE_LIFETIME_MS
-        }
+        oldest_ms = now_ms - VOTE_LIFETIME_MS
+        self._votes = {node: vote for node, vote in self._votes.items() if vote.received_ms >= oldest_ms}
+        self._votes.pop(request.node_id, None)
         is_confirmed = request.confirmed_ms != UNKNOWN_MS
         self._votes[request.node_id] = Vote(
             machine=request.machine or request.node_id,

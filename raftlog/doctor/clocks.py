@@ -2,21 +2,41 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from raftlog.admin.queries.configs import BROKER, Resource, describe_configs
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
 from raftlog.protocol.clocks import CONFIG_NAME, ClockReport
 
+from .facts import Clock, Facts
 
-def clock_reports(brokers: Brokers) -> dict[int, ClockReport]:
-    """Return the reports by broker. Kafka and earlier releases have none. Raises ClientError."""
+
+def clock_reports(brokers: Brokers, facts: Facts, *, now_ms: Callable[[], int]) -> dict[int, ClockReport]:
+    """Return the reports by broker. Kafka and earlier releases have none. Raises ClientError.
+
+    The time of a broker that no majority has confirmed is added to `facts.clocks`.
+    """
     found = {}
     for node in brokers.node_ids():
-        for config in describe_configs(brokers, Resource(BROKER, str(node)), [CONFIG_NAME]):
-            if config.name != CONFIG_NAME:
-                continue
-            try:
-                found[node] = ClockReport.parse(config.value or "")
-            except ValueError as error:
-                raise ClientError(f"the report of broker {node} on the clocks can't be read: {error}") from None
+        asked_ms = now_ms()
+        report = _ask(brokers, node)
+        if report is None:
+            continue
+        found[node] = report
+        if not report.is_confirmed and report.now_ms is not None:
+            nearest_ms = min(max(report.now_ms, asked_ms), now_ms())
+            clock = Clock(f"broker {node}", report.now_ms - nearest_ms)
+            facts.clocks = [*(facts.clocks or ()), clock]
     return found
+
+
+def _ask(brokers: Brokers, node: int) -> ClockReport | None:
+    for config in describe_configs(brokers, Resource(BROKER, str(node)), [CONFIG_NAME]):
+        if config.name == CONFIG_NAME:
+            try:
+                return ClockReport.parse(config.value or "")
+            except ValueError as error:
+                problem = f"the report of broker {node} on the clocks can't be read: {error}"
+                raise ClientError(problem) from None
+    return None

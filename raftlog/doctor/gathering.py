@@ -320,7 +320,7 @@ PARTS: Final[Mapping[str, Callable[[Look], Any]]] = {
     "schema_acls": schema_acls_of,
     "archives": lambda look: archive_reports(look.brokers) if look.facts.is_raftlog else {},
     "health": lambda look: health_reports(look.brokers) if look.facts.is_raftlog else {},
-    "clock_reports": lambda look: clock_reports(look.brokers) if look.facts.is_raftlog else {},
+    "clock_reports": lambda look: clock_reports(look.brokers, look.facts, now_ms=now_ms) if look.facts.is_raftlog else {},
     "directories": log_directories_of,
     "set_aside": lambda look: set_aside_in_cluster(look.session, look.brokers, look.facts),
     "transactions": transactions_of,

@@ -1,4 +1,4 @@
-"""The private request with which nodes compare their clocks, and what a broker tells `raftlog doctor` about the result.
+"""The private request with which nodes compare their clocks, and their report to `raftlog doctor`.
 
 Only controllers advertise the request. The report travels as the one in aside_report.py does.
 All times are in ms since the Unix epoch, unless they say otherwise.
@@ -58,6 +58,7 @@ class ClockReport(msgspec.Struct, frozen=True):
 
     is_confirmed: bool = False
     ahead_ms: dict[int, int] = {}
+    now_ms: int | None = None  # The time that the broker uses.
 
     def format(self) -> str:
         return msgspec.json.encode(self).decode()

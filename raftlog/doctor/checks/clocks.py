@@ -20,7 +20,9 @@ def check_clocks(facts: Facts) -> Iterator[Finding]:
     is_confirmed = any(report.is_confirmed for report in reports.values())
     if outvoted := _outvoted(reports):
         yield _outvoted_finding(outvoted) if is_confirmed else _dispute_finding(outvoted)
-    if differing := [clock for clock in facts.clocks or () if abs(clock.ahead_ms) > TOLERANCE_MS]:
+    # A broker may have been seen twice: by its report, and by the records of its groups.
+    clocks = {clock.node: clock for clock in facts.clocks or ()}.values()
+    if differing := [clock for clock in clocks if abs(clock.ahead_ms) > TOLERANCE_MS]:
         meaning = "Timestamps, retention and the expiry of logins and offsets go by the clocks."
         if is_confirmed:
             meaning += " Most machines of the cluster agree on its time, so check this machine first."

@@ -1,4 +1,4 @@
-"""The time of a node. It is that of the majority of the machines, so that one wrong clock expires nothing early.
+"""The time of a node: that of most machines, so that one wrong clock expires nothing early.
 
 cluster_clock.py   the clock that all parts of a node read: start here
 comparison.py      compares the machine's clock with the others, at the active controller

@@ -158,7 +158,7 @@ class ClusterClock(Clock):
         is_confirmed = has_majority and latest_ms - earliest_ms <= TOLERANCE_MS
         now_ms = self.monotonic_ms()
         if voter_count == 1:
-            # This machine's own vote says nothing new. In a small cluster it may be the only one for good.
+            # Its own vote tells a node nothing. In a small cluster it may stay the only one.
             if machine_count < MACHINES_TO_OUTVOTE:
                 self._agreement = None
         elif is_confirmed or not self.is_confirmed:

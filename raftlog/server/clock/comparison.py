@@ -122,7 +122,7 @@ class ClockComparison:
         cluster_ms = self._clock.wall_ms()
         if self._clock.is_corrected:
             ahead_ms[self._settings.node_id] = self._clock.machine_ms() - cluster_ms
-        return ClockReport(self._clock.is_confirmed, ahead_ms)
+        return ClockReport(self._clock.is_confirmed, ahead_ms, cluster_ms)
 
     async def close(self) -> None:
         if self._task is not None:
@@ -241,7 +241,7 @@ class ClockComparison:
         self._was_corrected = clock.is_corrected
 
     def _save_if_due(self) -> None:
-        """Save the time regularly, and as soon as a long delay begins, so that a crash does not end it."""
+        """Save the time regularly, and when a long delay begins, so that a crash does not end it."""
         now_ms = self._clock.monotonic_ms()
         delay_ms = self._clock.delay_ms
         is_delayed = delay_ms > LONG_STOP_MS

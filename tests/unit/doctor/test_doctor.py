@@ -5,6 +5,7 @@ from __future__ import annotations
 import shlex
 from types import SimpleNamespace
 from typing import Any
+from unittest import mock
 
 import pytest
 import typer
@@ -15,6 +16,7 @@ from raftlog.admin.acls import Acl
 from raftlog.doctor.checks import CHECKS, examine, left_out
 from raftlog.doctor.checks.archive import archive_notes
 from raftlog.doctor.checks.disks import seconds_until_full
+from raftlog.doctor.clocks import clock_reports
 from raftlog.doctor.facts import (
     Broker,
     Clock,
@@ -35,6 +37,7 @@ from raftlog.doctor.gathering import read_quorum
 from raftlog.ids import TopicPartition
 from raftlog.protocol.archive_report import ArchiveReport, Filling, Late, Problem, Stray
 from raftlog.protocol.aside_report import AsideReport, Kept, Waiting
+from raftlog.protocol.clocks import CONFIG_NAME as CLOCK_CONFIG_NAME
 from raftlog.protocol.clocks import ClockReport
 from raftlog.protocol.health_report import HealthReport, HungDisk
 
@@ -449,6 +452,15 @@ def test_two_clocks_that_disagree_blame_neither() -> None:
     (finding,) = examine(changed(clock_reports={1: report, 2: report}))
     assert "no majority tells which is right" in finding.text
     assert [fix.when for fix in finding.fixes] == ["on each machine"]
+
+
+@pytest.mark.parametrize(("is_confirmed", "clocks"), [(False, [Clock("broker 1", -60_000)]), (True, None)])
+def test_an_unconfirmed_clock_is_compared_with_this_machine(is_confirmed: bool, clocks: list[Clock] | None) -> None:
+    facts, report = Facts(), ClockReport(is_confirmed, {}, 40_000)
+    config = SimpleNamespace(name=CLOCK_CONFIG_NAME, value=report.format())
+    with mock.patch("raftlog.doctor.clocks.describe_configs", side_effect=[[config], []]):
+        assert clock_reports(mock.Mock(node_ids=lambda: [1, 2]), facts, now_ms=lambda: 100_000) == {1: report}
+    assert facts.clocks == clocks
 
 
 def test_every_check_has_a_case() -> None:

@@ -108,7 +108,7 @@ def test_a_delay_of_deletion_does_not_shorten_the_life_of_tombstones() -> None:
             return self.wall_ms() - 10**9
 
     files = MemoryFiles()
-    log = filled(files)
+    log = filled(files, keys=1000)  # So that tombstones are the last records of their keys.
     clean(log, files, clock=DelayedClock())
     horizons_ms = {header.delete_horizon_ms for header, _ in iterate_batches(read_all(log))}
     assert horizons_ms - {None} == {T0 + log.config.delete_retention_ms}
