@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import inspect
 import sys
 from collections import Counter
@@ -171,7 +172,8 @@ def test_shrinking_keeps_the_faults_that_matter() -> None:
 
 def test_shrinking_finds_a_single_sufficient_fault() -> None:
     """The run fails with one fault alone or with three together, but not with two. Removing faults one by one would stop at three."""
-    whole = plan(11)
+    drawn = plan(11)
+    whole = dataclasses.replace(drawn, faults=drawn.faults[:10])  # Of a long plan, no fault is tried alone.
     enough = whole.faults[4]
     together = {whole.faults[1], enough, whole.faults[6]}
 
