@@ -13,7 +13,7 @@ CONFIG_NAME: Final = "raftlog.scrub"
 BYTES_MAX: Final = 32_767  # The longest string in Kafka's protocol.
 
 Outcome = Literal["repaired", "rebuilt", "lost"]
-"""Records were restored; a derived file was built again; the operator has accepted a loss."""
+"""Records were restored; a derived file was built again; the operator has accepted a loss, or removed segments."""
 
 
 class Repair(msgspec.Struct, frozen=True, kw_only=True):

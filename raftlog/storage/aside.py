@@ -213,7 +213,8 @@ async def require_room(files: Files, directory: str, size_bytes: int) -> None:
 
 async def _read(log: Log, offset: Offset) -> Buffer:
     offset = max(offset, log.log_start_offset)  # Retention continues meanwhile.
-    return await log.read_cold(offset, size_bytes_max=COPY_BYTES, end_offset=log.log_end_offset, minimum_one_batch=True)
+    # No other replica can repair records that only this one has, so the copy takes them as they are.
+    return await log.read_cold(offset, size_bytes_max=COPY_BYTES, end_offset=log.log_end_offset, minimum_one_batch=True, passes_damage=True)
 
 
 async def _copy(files: Files, log: Log, path: str, *, start_offset: Offset, end_offset: Offset) -> int:

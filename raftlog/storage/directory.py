@@ -58,7 +58,7 @@ class LogDirectory(DirectoryCheckpoints):
         self.closed_in: BrokerEpoch = NO_BROKER_EPOCH  # The epoch of the broker that closed it cleanly before this start.
         self.shortened: list[TopicPartition] = []  # Logs that ended below their recovery points at the start.
         self.was_closed_cleanly = False
-        self.former_ends: dict[TopicPartition, Offset] = {}  # Where the shortened logs ended at a clean stop.
+        self.former_ends: dict[TopicPartition, Offset] = {}  # Where the shortened logs ended at a clean stop, if they were trusted then.
         self.on_damage: Callable[[TopicPartition], object] = lambda _name: None  # A log needs a repair.
         self.ignores_case = False
         self.before_drop: Callable[[LogDirectory, Log], object] = lambda _directory, _future: None  # It may set the future log aside.
@@ -204,7 +204,8 @@ class LogDirectory(DirectoryCheckpoints):
         self.vanished = {name: offset for name, offset in recovery_points.items() if name not in self.logs and str(name) not in removed}
         self.shortened = [name for name, log in self.logs.items() if log.log_end_offset < recovery_points.get(name, 0)]
         if self.was_closed_cleanly:
-            self.former_ends = {name: recovery_points[name] for name in self.shortened}
+            doubted = () if self.inventory is None else self.inventory.doubtful
+            self.former_ends = {name: recovery_points[name] for name in self.shortened if str(name) not in doubted}
         lost_id = any(log.topic_id == NO_UUID and log.flusher.recovery_point > log.log_start_offset for log in self.logs.values())
         if self.vanished or self.shortened or self.holed or lost_id:
             self.closed_in = NO_BROKER_EPOCH

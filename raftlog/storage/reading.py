@@ -34,14 +34,16 @@ class LogReads(LogChecks):
         except (StorageError, CorruptMessage) as error:
             raise self.suspect(start_offset, str(error)) from error
 
-    async def read_cold(self, start_offset: Offset, *, size_bytes_max: int, end_offset: Offset, minimum_one_batch: bool = False) -> Buffer:
-        """As `read`, off the event loop where the disk is needed."""
+    async def read_cold(
+        self, start_offset: Offset, *, size_bytes_max: int, end_offset: Offset, minimum_one_batch: bool = False, passes_damage: bool = False
+    ) -> Buffer:
+        """As `read`, off the event loop where the disk is needed. With `passes_damage`, this also reads what is closed to readers."""
         while True:
             self._check_range(start_offset)
             if start_offset >= end_offset:
                 return b""
             changes = self.segments.changes
-            readable_end = self.damage.readable_end(start_offset, end_offset, self.topic_partition)
+            readable_end = end_offset if passes_damage else self.damage.readable_end(start_offset, end_offset, self.topic_partition)
             bound = readable_end if readable_end < self.log_end_offset else None
             try:
                 data = await self.segments.read_cold(start_offset, size_bytes_max, bound, minimum_one_batch)

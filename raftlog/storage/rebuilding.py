@@ -36,7 +36,7 @@ class LogRebuilds(LogReads):
         is_sparse = found.longest_unindexed_bytes > 2 * max(self.config.index_interval_bytes, segment.index_interval_bytes)
         if (found.are_indexes_wrong or is_sparse) and await self._rebuild_indexes(segment) and found.are_indexes_wrong:
             yield RebuiltFile(segment.path(INDEX_SUFFIX), "the offset index or the time index did not match the segment")
-        if found.are_epochs_wrong and await self._rebuild_epochs():
+        if found.are_epochs_wrong and await self.rebuild_epochs():
             yield RebuiltFile(self._directory.file(checkpoints.LEADER_EPOCHS), "it did not match the batches")
         if segment.is_removed or segment.has_stale_index_files:
             return
@@ -71,7 +71,7 @@ class LogRebuilds(LogReads):
         await self.segments.load_indexes(segment)  # So they count among those that are in memory.
         return True
 
-    async def _rebuild_epochs(self) -> bool:
+    async def rebuild_epochs(self) -> bool:
         """Take the epochs of the local records from their batches. Return whether they were others."""
         changes, end_offset = self.segments.changes, self.log_end_offset
         paths = [segment.path() for segment in self.segments.from_offset(0)]

@@ -82,7 +82,7 @@ class Trial:
             cluster.start(node_id)
         await until(lambda: all(map(cluster.is_ready, cluster.node_ids)) or self._endings())
         assert not self._endings()
-        await until(lambda: cluster.is_in_sync() and all(cluster.state(name).leader == 1 for name in NAMES))
+        await until(cluster.is_settled)
 
     def _endings(self) -> list[str]:
         return [event for _, event in self.cluster.events if " ends: " in event]
@@ -106,6 +106,8 @@ class Trial:
         for name in NAMES:
             offsets = {offset for each in reported if each.topic == name.topic for offset in range(each.start_offset, each.end_offset)}
             view = await self.cluster.view(1, name)
+            if view.start_offset > self.before.views[name].start_offset:
+                self._check_lost_start(name, view.start_offset)
             assert offsets == {offset for closed in view.closed for offset in closed}
             self._check_records(name, view, may_lack=offsets)
             if not any(each.needs_whole_copy for each in reported) or not self._hides_its_place():
@@ -113,6 +115,14 @@ class Trial:
             self.lost[name] &= offsets
             if offsets:
                 await self.cluster.broker(1).repairs.accept_loss(Selection(name.topic))
+
+    def _check_lost_start(self, name: TopicPartition, start_offset: int) -> None:
+        """The only replica continues without its first segment, as after retention, and reports that."""
+        (repair,) = (each for each in self.cluster.broker(1).repairs.report().disks[0].repairs if each.outcome == "lost")
+        assert repair.end_offset == start_offset == max(self.lost[name]) + 1
+        right = self.before.views[name]
+        records = {offset: record for offset, record in right.records.items() if offset >= start_offset}
+        self.before = replace(self.before, views={**self.before.views, name: replace(right, start_offset=start_offset, records=records)})
 
     def _hides_its_place(self) -> bool:
         """In a compacted segment, nothing tells which batch has a wrong offset, or which ones an older version has."""

@@ -73,6 +73,11 @@ class ScrubHistory:
         known = self.of(directory)
         return DiskScrub(path=directory.path, checked_ms=known.checked_ms, repair_count=known.repair_count, repairs=known.repairs)
 
+    def last_repair_ms(self, directory: LogDirectory, name: TopicPartition) -> int:
+        """Return when records of this partition were last repaired or given up, or -1 if that is not known."""
+        repairs = (repair for repair in self.of(directory).repairs if (repair.topic, repair.partition) == name)
+        return max((repair.time_ms for repair in repairs if repair.outcome != "rebuilt"), default=-1)
+
     def note_position(self, directory: LogDirectory, position: ScrubPosition) -> None:
         self._change(directory, position=position)
 

@@ -20,6 +20,7 @@ from raftlog.broker.repair.other_copies import OtherCopies
 from raftlog.broker.replication.partition import Partition
 from raftlog.core.log.placeholders import Placeholder
 from raftlog.protocol.scrub_report import Outcome
+from raftlog.storage.checkpoints import LEADER_EPOCHS
 from raftlog.storage.damage.inspection import ABORTED_REASON, MISSING_REASON, Inspection
 from raftlog.storage.damage.ranges import DamagedRange
 from raftlog.storage.directory import LogDirectory
@@ -81,7 +82,7 @@ class LogRepair:
         reason = found.problem or log.damage.confirmed_reason(offsets)
 
         if found.is_layout_wrong:  # Some batch has a wrong offset, and nothing says which.
-            self._close_as_doubtful(offsets, found.problem or "")
+            log.damage.doubt(offsets, found.problem or "")
             log.damage.replace(offsets, ())
             return
         missing = found.missing
@@ -93,6 +94,8 @@ class LogRepair:
             await self.segments.close_segment(segment)
             offsets = log.offsets_of(segment)  # With the records that have come since the inspection.
             missing = await self._rewrite(segment, found)
+        if found.problem is None and found.are_epochs_wrong:
+            await self._rebuild_epochs()
         if found.problem is None and found.is_aborted_wrong:
             await self._rebuild_aborted(segment)
 
@@ -120,16 +123,17 @@ class LogRepair:
         )
         return await self.segments.replace(segment, how)
 
+    async def _rebuild_epochs(self) -> None:
+        if await self.log.rebuild_epochs():
+            await self.log.flush()
+            path = f"{self.log.directory}/{LEADER_EPOCHS}"
+            self.history.note_repair(self.directory, "rebuilt", path=path, reason="it did not match the batches", name=self.partition.name)
+
     async def _rebuild_aborted(self, segment: Segment) -> None:
         self.log.damage.replay_from(segment.base_offset)
         await self._replay()
         path = segment.path(ABORTED_INDEX_SUFFIX)
         self.history.note_repair(self.directory, "rebuilt", path=path, reason=ABORTED_REASON, name=self.partition.name)
-
-    def _close_as_doubtful(self, offsets: range, reason: str) -> None:
-        doubtful = DamagedRange(start_offset=offsets.start, end_offset=offsets.stop, reason=reason, is_doubtful=True, is_confirmed=True)
-        self.log.damage.add(doubtful)
-        self.log.damage.replay_from(offsets.start)
 
     # --- the whole log ---
 
@@ -148,7 +152,7 @@ class LogRepair:
         offsets = range(log.log_start_offset, log.segments.active.base_offset)
         await self._wait_until_committed(offsets.stop)
         # Until the last segment is replaced, the log is a mix of two replicas.
-        self._close_as_doubtful(offsets, COPYING_REASON)
+        log.damage.doubt(offsets, COPYING_REASON)
         how = Replacement(copies=self.copies.only_from(source).pieces, is_copied_whole=True, keeps_original=False)
         offset = offsets.start
         while offset < offsets.stop:

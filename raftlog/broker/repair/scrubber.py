@@ -277,10 +277,15 @@ class Scrubber:
     async def _delete_kept_files(self) -> None:
         """They stay as long as their log is not whole: they may have the last bytes of its records."""
         before_ms = self._clock.trusted_wall_ms() - KEPT_MS
-        for log in [log for directory in self._logs.online for log in directory.logs.values() if log.damage.kept_names]:
-            for name in log.damage.kept_names:
-                if kept_since_ms(name) < before_ms and not log.damage and not log.segments.is_abandoned:
-                    with contextlib.suppress(StorageError):
-                        await self._files.remove_later(f"{log.directory}/{name}")
-                        log.damage.kept_names = tuple(kept for kept in log.damage.kept_names if kept != name)
-                        logger.info("%s/%s is deleted: it was kept for 7 days", log.directory, name)
+        for directory in self._logs.online:
+            for log in [log for log in directory.logs.values() if log.damage.kept_names]:
+                if self._history.last_repair_ms(directory, log.topic_partition) < before_ms:
+                    await self._delete_kept_in(log, before_ms)
+
+    async def _delete_kept_in(self, log: Log, before_ms: int) -> None:
+        for name in log.damage.kept_names:
+            if kept_since_ms(name) < before_ms and not log.damage and not log.segments.is_abandoned:
+                with contextlib.suppress(StorageError):
+                    await self._files.remove_later(f"{log.directory}/{name}")
+                    log.damage.kept_names = tuple(kept for kept in log.damage.kept_names if kept != name)
+                    logger.info("%s/%s is deleted: the time to keep it is over", log.directory, name)

@@ -9,6 +9,7 @@ from raftlog.broker.cluster.controller_channel import ControllerRequests
 from raftlog.broker.repair.healer import Healer
 from raftlog.broker.repair.history import ScrubHistory
 from raftlog.broker.repair.scrubber import Scrubber, Selection
+from raftlog.broker.replication.lost_segments import REMOVED
 from raftlog.broker.replication.replicas import ReplicaManager
 from raftlog.config.node import Settings
 from raftlog.environment import Environment
@@ -53,7 +54,9 @@ class RepairService:
             for name, log in directory.logs.items():
                 for file in log.damage.rebuilt:
                     self.history.note_repair(directory, "rebuilt", path=file.path, reason=file.reason, name=name)
-                if log.damage.ranges or log.damage.replay_offset is not None:
+                if log.damage.lost_start is not None:
+                    self.history.note_repair(directory, "lost", path=log.directory, reason=REMOVED, name=name, offsets=log.damage.lost_start)
+                if log.damage:
                     self.healer.wake(name)
         self._background.spawn(self.history.save())
         self.scrubber.start()

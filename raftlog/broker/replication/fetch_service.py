@@ -279,7 +279,7 @@ class FetchService:
         if records is None:
             return None
         if limits.replica_id < 0 and len(records):
-            if not has_record(records, target.fetch_offset):
+            if partition.is_read_checked or not has_record(records, target.fetch_offset):
                 return None
             if _may_have_empty_batches(partition, target.fetch_offset):
                 if len(records) > FILTERED_AT_ONCE_BYTES_MAX:
@@ -351,6 +351,8 @@ class FetchService:
         end_offset = partition.readable_end(limits)
         read = log.read_cold if limits.is_follower else partial(read_records, log)
         records = await read(target.fetch_offset, size_bytes_max=size_bytes_max, end_offset=end_offset, minimum_one_batch=is_first)
+        if partition.is_read_checked and len(records):
+            await log.check(records, start_offset=target.fetch_offset, end_offset=end_offset)
         sent = records
         if not limits.is_follower and _may_have_empty_batches(partition, target.fetch_offset):
             sent = await in_slices(without_empty_batches(records))
@@ -471,7 +473,7 @@ class FetchService:
 def _lend(partition: Partition, limits: FetchLimits, target: FetchTarget, size_bytes_max: int) -> Records | None:
     """Return the records as a range of their file. Return nothing if they must be copied, and None if they are cold."""
     offset, end_offset = target.fetch_offset, partition.readable_end(limits)
-    if limits.replica_id < 0 and _may_have_empty_batches(partition, offset):
+    if limits.replica_id < 0 and (partition.is_read_checked or _may_have_empty_batches(partition, offset)):
         return b""
     lent = lending.lend(partition.log, offset, size_bytes_max=size_bytes_max, end_offset=end_offset, high_watermark=partition.high_watermark)
     if lent and limits.replica_id < 0 and not has_record(head_of(lent), offset):

@@ -7,17 +7,23 @@ lose them, too.
 from __future__ import annotations
 
 import logging
+from dataclasses import dataclass
 from typing import Final
 
 from raftlog.config.topic import TopicConfig
 from raftlog.core.log.placeholders import Placeholder, placeholders
 from raftlog.environment import Environment
-from raftlog.ids import Offset
+from raftlog.errors import StorageError
+from raftlog.ids import RESERVED_UUIDS_MAX, Offset, TopicId
+from raftlog.storage import checkpoints
 from raftlog.storage.damage.ranges import DamagedRange
+from raftlog.storage.directory import LogDirectory
 from raftlog.storage.indexes import RELATIVE_OFFSET_MAX
 from raftlog.storage.log import Log
 from raftlog.storage.repairs import SegmentRepairs
+from raftlog.storage.segment_counts import first_offset_in
 
+FLIPPED_BITS_MAX: Final = 12  # Two characters of an id. Two random ids differ in about 60 bits.
 REMOVED: Final = "segments were removed while the node was stopped"
 SHORTENED: Final = "the end of the log was lost while the node was stopped"
 OUTDATED: Final = "the log comes from an old copy of the disk, and may have keys that were deleted since"
@@ -25,54 +31,11 @@ OUTDATED: Final = "the log comes from an old copy of the disk, and may have keys
 logger = logging.getLogger(__name__)
 
 
-async def close_lost_start(log: Log, environment: Environment, *, start_offset: Offset, is_only_replica: bool) -> None:
-    """The log began at `start_offset` when the node stopped. Raises StorageError."""
-    offsets = range(start_offset, log.segments.bases[0])
-    if not offsets or log.earliest_offset >= offsets.stop:
-        return
-    if is_only_replica:  # Operators remove the oldest segments to free a disk, and readers then begin later.
-        logger.error(
-            "%s: %s, and there is no other replica: offsets %d to %d are lost", log.topic_partition, REMOVED, offsets.start, offsets.stop - 1
-        )
-        return
-    log.log_start_offset = max(offsets.start, log.earliest_offset)
-    log.damage.confirm(offsets, REMOVED)
-    await log.save_damage()
-    await SegmentRepairs(log, environment.files, environment.clock).insert_missing(offsets)
-
-
-def close_lost_middle(log: Log) -> None:
-    """Suspect each segment that ends before the next one begins. This reads the end of each. Raises StorageError."""
-    for segment, end_offset in log.segments.rolled():
-        if segment.locate_end(end_offset)[1] < end_offset:
-            log.damage.add(DamagedRange(start_offset=segment.base_offset, end_offset=end_offset, reason=REMOVED))
-
-
-async def close_lost_end(log: Log, environment: Environment, *, end_offset: Offset) -> None:
-    """Keep the lost offsets of the only replica, so that new records do not get them again. Raises StorageError, KafkaStorageError.
-
-    With other replicas, the log fetches its end again as a follower.
-    """
-    offsets = range(log.log_end_offset, min(end_offset, log.log_end_offset + RELATIVE_OFFSET_MAX))
-    if not offsets:
-        return
-    logger.error(
-        "%s: %s, and there is no other replica: offsets %d to %d are missing", log.topic_partition, SHORTENED, offsets.start, offsets.stop - 1
-    )
-    for batch in placeholders(Placeholder.MISSING, offsets, log.epochs, timestamp_ms=environment.clock.wall_ms()):
-        log.append_as_follower(batch)
-    log.damage.confirm(offsets, SHORTENED)
-    await log.save_damage()
-    await log.flush()
-
-
-def close_exchanged(log: Log) -> None:
-    """Doubt the segments that have another size than their checksums name: they may be older versions."""
-    for segment, end_offset in log.segments.rolled():
-        if segment.layout is not None and segment.layout.size_bytes < segment.size_bytes:  # An inspection finds shorter ones.
-            reason = f"{segment.path()} has {segment.size_bytes} bytes, and had {segment.layout.size_bytes} when the node stopped"
-            log.damage.add(DamagedRange(start_offset=segment.base_offset, end_offset=end_offset, reason=reason, is_doubtful=True, is_confirmed=True))
-            log.damage.replay_from(segment.base_offset)
+def correct_topic_id(log: Log, topic_id: TopicId) -> None:
+    """Correct an id that differs from the topic's in a few bits. Otherwise the log would count as another topic's."""
+    flipped_bits = (log.topic_id.int ^ topic_id.int).bit_count()
+    if 0 < flipped_bits <= FLIPPED_BITS_MAX and topic_id.int.bit_length() > 64 and log.topic_id.int >= RESERVED_UUIDS_MAX:
+        log.restore_topic_id(topic_id)
 
 
 def forget_layouts(log: Log) -> None:
@@ -83,19 +46,95 @@ def forget_layouts(log: Log) -> None:
             segment.write_checksums()
 
 
-async def close_outdated(log: Log, config: TopicConfig) -> None:
-    """Let a compacted log from an old copy of a disk be copied again. Raises StorageError.
+def doubt_exchanged(log: Log) -> None:
+    """Doubt the segments that are larger than their checksums say: they may be older versions. An inspection finds shorter ones."""
+    for segment, end_offset in log.segments.rolled():
+        if segment.layout is not None and segment.layout.size_bytes < segment.size_bytes:
+            reason = f"{segment.path()} has {segment.size_bytes} bytes, and had {segment.layout.size_bytes} when the node stopped"
+            log.damage.doubt(range(segment.base_offset, end_offset), reason)
 
-    The other replicas may have removed the tombstones and markers that it lacks.
-    """
-    if config.compacts and log.log_start_offset < log.log_end_offset:
-        outdated = DamagedRange(
-            start_offset=log.log_start_offset,
-            end_offset=log.log_end_offset,
-            reason=OUTDATED,
-            is_doubtful=True,
-            is_outdated=True,
-            is_confirmed=True,
-        )
-        log.damage.add(outdated)
+
+def may_have_lost(directory: LogDirectory, log: Log) -> bool:
+    name = log.topic_partition
+    return name in directory.holed or name in directory.former_ends or log.earliest_offset < log.log_start_offset
+
+
+@dataclass(frozen=True, kw_only=True)
+class LostSegments:
+    """Compares one log with the checkpoints of its directory. Each method raises StorageError and KafkaStorageError."""
+
+    environment: Environment
+    directory: LogDirectory
+    log: Log
+    config: TopicConfig
+    is_only_replica: bool
+    can_be_repaired: bool  # All other replicas can send intact batches.
+
+    async def close_lost_segments(self) -> None:
+        """Close the offsets before the last segment that are gone."""
+        log = self.log
+        if self.config.compacts:  # The layout of each segment says where the next one begins.
+            if self.directory.was_closed_cleanly:
+                await self._close_lost_start(log.earliest_offset)
+        elif log.topic_partition in self.directory.holed:
+            self._suspect_short_segments()
+            await self._close_lost_start(first_offset_in(self.directory.holed[log.topic_partition]))
+
+    def _suspect_short_segments(self) -> None:
+        """This reads the end of each segment."""
+        for segment, end_offset in self.log.segments.rolled():
+            _, found_end_offset = segment.locate_end(end_offset)
+            if found_end_offset < end_offset:
+                self.log.damage.add(DamagedRange(start_offset=segment.base_offset, end_offset=end_offset, reason=REMOVED))
+
+    async def _close_lost_start(self, start_offset: Offset) -> None:
+        log = self.log
+        offsets = range(start_offset, log.segments.bases[0])
+        if not offsets or log.earliest_offset >= offsets.stop:
+            return
+        if self.is_only_replica:  # Operators remove the oldest segments to free a disk, and readers then begin later.
+            logger.error(
+                "%s: %s, and there is no other replica: offsets %d to %d are lost", log.topic_partition, REMOVED, start_offset, offsets.stop - 1
+            )
+            log.damage.lost_start = offsets
+            return
+        log.log_start_offset = max(start_offset, log.earliest_offset)
+        log.damage.confirm(offsets, REMOVED)
         await log.save_damage()
+        await SegmentRepairs(log, self.environment.files, self.environment.clock).insert_missing(offsets)
+
+    async def close_lost_end(self) -> bool:
+        """Let the log end where it did at a clean stop. Return True if it now says exactly what it lacks.
+
+        New records then do not get the lost offsets again. This is left out if some of them were not
+        committed, because no other replica may send these. Such a log fetches its end as a follower.
+        """
+        log, name = self.log, self.log.topic_partition
+        end_offset = self.directory.former_ends.get(name)
+        if end_offset is None or end_offset - log.log_end_offset > RELATIVE_OFFSET_MAX:
+            return False
+        is_committed = self.directory.high_watermarks.get(name) == end_offset
+        if not self.is_only_replica and not (is_committed and self.can_be_repaired):
+            return False
+
+        offsets = range(log.log_end_offset, end_offset)
+        logger.error("%s: %s: offsets %d to %d are missing", name, SHORTENED, offsets.start, end_offset - 1)
+        try:  # The file still has the epochs of the lost end.
+            epochs = checkpoints.read_epochs(self.environment.files, f"{log.directory}/{checkpoints.LEADER_EPOCHS}")
+        except StorageError:
+            epochs = log.epochs
+        for batch in placeholders(Placeholder.MISSING, offsets, epochs, timestamp_ms=self.environment.clock.wall_ms()):
+            log.append_as_follower(batch)
+        log.damage.confirm(offsets, SHORTENED)
+        log.damage.replay_from(offsets.start)
+        await log.save_damage()
+        await log.flush()
+        return True
+
+    def doubt_old_copy(self) -> None:
+        """Let a compacted log from an old copy of a disk be copied again.
+
+        The other replicas may have removed the tombstones and markers that it lacks.
+        """
+        if self.config.compacts and not self.is_only_replica:
+            self.log.damage.doubt(range(self.log.log_start_offset, self.log.log_end_offset), OUTDATED, is_outdated=True)

@@ -30,13 +30,11 @@ from raftlog.storage.directory import LogDirectory
 from raftlog.storage.inventory import accept_command
 from raftlog.storage.log import Log
 from raftlog.storage.manager import LogManager
-from raftlog.storage.segment_counts import first_offset_in
 
 ACCEPTANCE_POLL_MS: Final = 500
 BLOCKED_POLLS: Final = 6  # Then the controller hears of a blocked replica. A virus scanner takes less time.
 PARTITIONS_PER_STEP: Final = 100
 NAMED_MAX: Final = 3
-FLIPPED_BITS_MAX: Final = 12  # Two characters of an id. Two random ids differ in about 60 bits.
 
 logger = logging.getLogger(__name__)
 
@@ -100,37 +98,37 @@ class MissingLogs(OccasionalWork):
             state = image.partition(name)
             if state is None or self._node_id not in state.replicas or directory.failure is not None:
                 continue
-            topic_id = image.topics[name.topic].topic_id
-            has_news = is_old_copy or name in directory.holed or name in directory.former_ends or log.earliest_offset < log.log_start_offset
             try:
-                if 0 < (log.topic_id.int ^ topic_id.int).bit_count() <= FLIPPED_BITS_MAX and log.topic_id.int >= RESERVED_UUIDS_MAX:
-                    log.restore_topic_id(topic_id)
+                lost_segments.correct_topic_id(log, image.topics[name.topic].topic_id)
                 if not self._kept_checksums:
                     lost_segments.forget_layouts(log)
-                lost_segments.close_exchanged(log)
-                if has_news and log.topic_id == topic_id:
-                    config = TopicConfig.resolve(settings, image.topic_configs(name.topic))
-                    await self._judge_log(directory, log, config, is_old_copy=is_old_copy, is_only_replica=len(state.replicas) == 1)
+                lost_segments.doubt_exchanged(log)
+                if is_old_copy or lost_segments.may_have_lost(directory, log):
+                    await self._judge_log(directory, log, image, settings, is_old_copy=is_old_copy)
             except (StorageError, KafkaStorageError) as error:
                 directory.fail(error)
         directory.holed = {}
 
-    async def _judge_log(self, directory: LogDirectory, log: Log, config: TopicConfig, *, is_old_copy: bool, is_only_replica: bool) -> None:
-        name, environment = log.topic_partition, self._logs.environment
-        # Only this release keeps the checkpoints exact enough for the following.
-        if self._was_ours and name in directory.holed and not config.compacts:
-            lost_segments.close_lost_middle(log)
-            await lost_segments.close_lost_start(
-                log, environment, start_offset=first_offset_in(directory.holed[name]), is_only_replica=is_only_replica
-            )
-        elif self._was_ours and config.compacts and directory.was_closed_cleanly:
-            await lost_segments.close_lost_start(log, environment, start_offset=log.earliest_offset, is_only_replica=is_only_replica)
-        if is_only_replica and name in directory.former_ends:
-            await lost_segments.close_lost_end(log, environment, end_offset=directory.former_ends[name])
-            if not is_old_copy:  # The log now says exactly what it lacks, so it may lead without the operator's consent.
-                self._standing.doubtful.discard(name)
-        if is_old_copy and not is_only_replica:
-            await lost_segments.close_outdated(log, config)
+    async def _judge_log(self, directory: LogDirectory, log: Log, image: MetadataImage, settings: Settings, *, is_old_copy: bool) -> None:
+        name = log.topic_partition
+        topic = image.topics[name.topic]
+        if log.topic_id != topic.topic_id:
+            return  # It is set aside.
+        others = [image.brokers.get(node_id) for node_id in topic.partitions[name.partition].replicas if node_id != self._node_id]
+        lost = lost_segments.LostSegments(
+            environment=self._logs.environment,
+            directory=directory,
+            log=log,
+            config=TopicConfig.resolve(settings, image.topic_configs(name.topic)),
+            is_only_replica=not others,
+            can_be_repaired=all(broker is not None and REPAIR_FEATURE in broker.features for broker in others),
+        )
+        if self._was_ours:  # Apache Kafka and the first releases leave the checkpoints out of date.
+            await lost.close_lost_segments()
+        if await lost.close_lost_end() and not is_old_copy:
+            self._standing.doubtful.discard(name)  # It may lead without the operator's consent.
+        if is_old_copy:
+            lost.doubt_old_copy()
         await log.save_damage()
 
     def _compare(self, image: MetadataImage, copies: Sequence[LogDirectory], gone: list[TopicPartition]) -> Generator[None]:

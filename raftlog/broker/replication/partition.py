@@ -44,7 +44,7 @@ from raftlog.errors import (
     OffsetOutOfRange,
     PolicyViolation,
 )
-from raftlog.ids import NO_LEADER_EPOCH, NO_TIMESTAMP, LeaderEpoch, NodeId, Offset, TopicId, TopicPartition
+from raftlog.ids import NO_LEADER_EPOCH, NO_TIMESTAMP, REMOTE_METADATA_TOPIC, LeaderEpoch, NodeId, Offset, TopicId, TopicPartition
 from raftlog.protocol.batches import CheckedBatch
 from raftlog.storage import timestamps
 from raftlog.storage.appending import Appended, AppendOrigin
@@ -97,6 +97,7 @@ class Partition:
         "gathered",
         "intake",
         "is_being_added",
+        "is_read_checked",
         "is_throttled_follower",
         "is_throttled_leader",
         "leading",
@@ -127,6 +128,7 @@ class Partition:
         self.topic_id = topic_id
         self.log = log
         self.intake = Intake(log.config)  # The topic's rules for what clients send.
+        self.is_read_checked = name.topic == REMOTE_METADATA_TOPIC  # Brokers act on it, and read it as consumers.
         self.min_insync_replicas = 1
         self.records_in = self.bytes_in = self.bytes_out = 0  # From producers and to consumers, since this replica was created or loaded.
         self.is_throttled_leader = False

@@ -12,6 +12,7 @@ from raftlog.broker.replication.reads import Fetched, FetchLimits, FetchTarget
 from raftlog.broker.replication.replicas import ReplicaManager
 from raftlog.broker.sharing.leader import SharePartitionLeader
 from raftlog.core.sharing.records_in_flight import Acquired
+from raftlog.environment import Buffer, in_memory
 from raftlog.errors import ApiError, OffsetOutOfRange, error_for
 from raftlog.ids import Offset
 
@@ -129,6 +130,7 @@ async def _take_from(
         fetched = await read_log(partition, replicas, offset, size_bytes_max=min(partition.bytes_for(count_max), size_bytes_max))
         if not len(fetched.records):
             return None
+        await _check(partition, in_memory(fetched.records), offset)
         if not partition.is_current:
             raise partition.not_current()
         acquired = partition.acquire(fetched, fetch.member, offset=offset, count_max=count_max, is_strict=fetch.is_strict)
@@ -136,6 +138,13 @@ async def _take_from(
             return acquired
         await asyncio.sleep(0)  # There were only control records and aborted ones, or another fetch was faster.
     return None
+
+
+async def _check(partition: SharePartitionLeader, batches: Buffer, offset: Offset) -> None:
+    """The group passes the offsets that these batches leave out, and never comes back to them. Raises ApiError."""
+    log = partition.partition.log
+    if offset >= log.log_start_offset:  # The archive checks its own.
+        await log.check(batches, start_offset=offset, end_offset=partition.partition.high_watermark)
 
 
 async def read_log(partition: SharePartitionLeader, replicas: ReplicaManager, offset: Offset, *, size_bytes_max: int) -> Fetched:

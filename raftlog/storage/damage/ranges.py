@@ -62,7 +62,7 @@ NO_DAMAGE: Final = StoredDamage()
 class LogDamage:
     """What is wrong with one log. It is true if there is something to repair."""
 
-    __slots__ = ("has_no_copy", "kept_names", "ranges", "rebuilt", "replay_offset", "stored")
+    __slots__ = ("has_no_copy", "kept_names", "lost_start", "ranges", "rebuilt", "replay_offset", "stored")
 
     def __init__(self) -> None:
         self.ranges: tuple[DamagedRange, ...] = ()  # Sorted by their start.
@@ -71,6 +71,7 @@ class LogDamage:
         self.replay_offset: Offset | None = None
         self.has_no_copy = False  # All other replicas have answered, and none has the records.
         self.kept_names: tuple[str, ...] = ()  # The damaged files in the log's directory.
+        self.lost_start: range | None = None  # The first offsets of an only replica that the start has missed.
         self.rebuilt: tuple[RebuiltFile, ...] = ()  # At the start. The repair reports them.
         self.stored = NO_DAMAGE  # As on disk.
 
@@ -114,6 +115,15 @@ class LogDamage:
     def confirm(self, offsets: range, reason: str) -> None:
         """Close all these offsets, for a reason that an inspection has found."""
         self.replace(offsets, [DamagedRange(start_offset=offsets.start, end_offset=offsets.stop, reason=reason, is_confirmed=True)])
+
+    def doubt(self, offsets: range, reason: str, *, is_outdated: bool = False) -> None:
+        """Close these offsets until the log is copied whole. What was derived from them is read again then."""
+        self.add(
+            DamagedRange(
+                start_offset=offsets.start, end_offset=offsets.stop, reason=reason, is_doubtful=True, is_outdated=is_outdated, is_confirmed=True
+            )
+        )
+        self.replay_from(offsets.start)
 
     def add(self, found: DamagedRange) -> None:
         if found not in self.ranges:

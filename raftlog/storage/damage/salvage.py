@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterable
 from typing import Final, NamedTuple
 
 from raftlog.environment import Buffer
@@ -58,6 +58,7 @@ async def salvage(reader: SegmentReader, expected: ExpectedSegment, *, ends_earl
     """
     next_offset = expected.base_offset
     is_after_damage = False
+    previous: _Candidate | None = None
     async for candidate, following in _with_following(_candidates(reader, expected, position)):
         is_after_damage |= candidate.follows_damage
         batch = _placed(candidate, following, next_offset, expected)
@@ -66,7 +67,8 @@ async def salvage(reader: SegmentReader, expected: ExpectedSegment, *, ends_earl
             continue
         if is_after_damage and next_offset < batch.header.base_offset:
             yield range(next_offset, batch.header.base_offset)
-        yield _with_known_epoch(batch, following, expected)
+        yield _with_known_epoch(batch, (previous, following), expected)
+        previous = candidate
         next_offset = batch.header.end_offset
         is_after_damage = False
     if expected.is_end_known and next_offset < expected.end_offset and not ends_early:
@@ -91,12 +93,12 @@ def _placed(candidate: _Candidate, following: _Candidate | None, next_offset: Of
     return candidate.batch if is_inside and not overlaps_following else None
 
 
-def _with_known_epoch(batch: Salvaged, following: _Candidate | None, expected: ExpectedSegment) -> Salvaged:
-    """Give a batch the epoch that the log has for it, unless the next batch contradicts the log, too."""
+def _with_known_epoch(batch: Salvaged, neighbours: Iterable[_Candidate | None], expected: ExpectedSegment) -> Salvaged:
+    """Give a batch the epoch that the log has for it, unless a neighbour contradicts the log, too."""
     header = batch.header
     if has_known_epoch(header, expected.epochs):
         return batch
-    if following is not None and not has_known_epoch(following.batch.header, expected.epochs):
+    if any(each is not None and not has_known_epoch(each.batch.header, expected.epochs) for each in neighbours):
         return batch
     return _corrected(batch, header._replace(leader_epoch=expected.epochs.epoch_at(header.last_offset)))
 

@@ -26,7 +26,12 @@ from tests.waiting import until
 PLAIN: Final = TopicPartition("plain", 0)
 COMPACTED: Final = TopicPartition("compacted", 0)
 START_OFFSET: Final = 7  # Of the plain topic.
-SETTINGS: Final = {"log.index.interval.bytes": "600", "log.cleaner.enable": "false", "log.scrub.interval.ms": "0"}
+SETTINGS: Final = {
+    "log.index.interval.bytes": "600",
+    "log.cleaner.enable": "false",
+    "log.scrub.interval.ms": "0",
+    "leader.imbalance.check.interval.seconds": "1",
+}
 CLEANING: Final = {**SETTINGS, "log.cleaner.enable": "true", "log.cleaner.min.cleanable.ratio": "0.01"}
 
 Disk = dict[str, bytes]
@@ -92,6 +97,10 @@ class Cluster(SimulatedCluster):
                 return False
         return True
 
+    def is_settled(self) -> bool:
+        """True if all replicas are in sync, and node 1 leads."""
+        return self.state(COMPACTED) is not None and self.is_in_sync() and all(map(self.broker(1).replicas.is_leader, (PLAIN, COMPACTED)))
+
     async def scrub(self, node_id: int) -> ScrubReport:
         repairs = self.broker(node_id).repairs
         number = repairs.scrubber.request(Selection())
@@ -114,7 +123,7 @@ class Cluster(SimulatedCluster):
         peer = await PeerConnection.open(self.network.view("test"), "127.0.0.1", self.bootstrap_ports()[0], client_id="test", timeout_ms=5000)
         await peer.request(ApiKey.CREATE_TOPICS, {"topics": topics, "timeout": 5000}, timeout_ms=10_000)
         peer.close()
-        await until(lambda: self.state(COMPACTED) is not None and self.is_in_sync())
+        await until(self.is_settled)
 
     async def write(self, name: TopicPartition, batch_count: int) -> None:
         """Write batches of three records. Every fourth is a transaction, and every eighth is aborted."""
@@ -196,7 +205,7 @@ async def _live(nodes: int) -> Lived:
             await cluster.stop_all()
             older_disks = {node_id: cluster.disk(node_id) for node_id in cluster.node_ids}
             await cluster.start_all()
-            await until(lambda: cluster.is_in_sync() and cluster.state(PLAIN).leader == cluster.state(COMPACTED).leader == 1)
+            await until(cluster.is_settled)
     await until(cluster.is_in_sync)
     views = {name: await cluster.view(1, name) for name in (PLAIN, COMPACTED)}
     await cluster.stop_all()

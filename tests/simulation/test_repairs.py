@@ -1,0 +1,257 @@
+"""How replicas repair each other, and what happens when they can't."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections.abc import Awaitable, Callable
+
+import pytest
+
+from raftlog.broker.repair import scrubber
+from raftlog.broker.repair.scrubber import Selection
+from raftlog.errors import RecordsLost, StorageError
+from raftlog.ids import TopicPartition
+from raftlog.testing.simulation import virtual_time
+from tests.simulation.damage.cells import Cell, damage
+from tests.simulation.damage.lived import CLEANING, COMPACTED, PLAIN, SETTINGS, Cluster, lived
+from tests.waiting import until
+
+
+def with_cluster(scenario: Callable[[Cluster], Awaitable[None]], *, nodes: int = 3, settings: dict[str, str] = SETTINGS) -> None:
+    before = lived(nodes)
+
+    async def main() -> None:
+        cluster = Cluster(nodes, settings)
+        await asyncio.sleep(before.time_s)
+        for node_id, disk in before.disks.items():
+            cluster.put_disk(node_id, disk)
+        await cluster.start_all()
+        await until(cluster.is_settled)
+        await scenario(cluster)
+
+    virtual_time.run(main())
+
+
+def harm(cluster: Cluster, node_id: int, name: TopicPartition, kind: str, *, segment: int = 1) -> None:
+    path = cluster.log(node_id, name).segments.from_offset(0)[segment].path()
+    damage(cluster.disks[node_id], f"/node-{node_id}", Cell(path.split("/", 2)[2], kind), {})
+
+
+def open_damage(cluster: Cluster, node_id: int):
+    return cluster.broker(node_id).repairs.report().damage
+
+
+def kept_files(cluster: Cluster, node_id: int, name: TopicPartition) -> list[str]:
+    return [file for file in cluster.disks[node_id].list(f"/node-{node_id}/{name}") if file.endswith(".damaged")]
+
+
+async def require_whole(cluster: Cluster, name: TopicPartition) -> None:
+    await until(lambda: not any(open_damage(cluster, node_id) for node_id in cluster.running))
+    right = lived(len(cluster.node_ids)).views[name]
+    for node_id in cluster.running:
+        view = await cluster.view(node_id, name)
+        assert not view.closed
+        assert view.table == right.table
+        assert name == COMPACTED or view.records == right.records
+
+
+def test_a_damaged_leader_hands_over_and_keeps_the_damaged_file() -> None:
+    async def scenario(cluster: Cluster) -> None:
+        harm(cluster, 1, PLAIN, "records of the middle batch")
+        damaged = cluster.disks[1].read(cluster.log(1, PLAIN).segments.from_offset(0)[1].path())
+        report = await cluster.scrub(1)
+        assert cluster.state(PLAIN).leader != 1
+        assert set(cluster.state(PLAIN).isr) == {1, 2, 3}
+        assert [repair.outcome for repair in report.disks[0].repairs] == ["repaired"]
+        assert [cluster.disks[1].read(f"/node-1/{PLAIN}/{file}") for file in kept_files(cluster, 1, PLAIN)] == [damaged]
+        await require_whole(cluster, PLAIN)
+
+    with_cluster(scenario, settings={**SETTINGS, "auto.leader.rebalance.enable": "true", "leader.imbalance.check.interval.seconds": "20"})
+
+
+def test_replicas_that_are_damaged_in_different_places_of_one_segment_repair_each_other() -> None:
+    async def scenario(cluster: Cluster) -> None:
+        harm(cluster, 1, PLAIN, "records of the middle batch")
+        harm(cluster, 2, PLAIN, "records of the last batch")
+        harm(cluster, 3, PLAIN, "emptied")
+        await asyncio.gather(*map(cluster.scrub, cluster.node_ids))
+        await require_whole(cluster, PLAIN)
+
+    with_cluster(scenario)
+
+
+def test_a_replica_that_is_asked_for_records_finds_its_own_damage() -> None:
+    async def scenario(cluster: Cluster) -> None:
+        for node_id in (1, 2):
+            harm(cluster, node_id, PLAIN, "records of the middle batch")
+        await cluster.scrub(1)
+        await require_whole(cluster, PLAIN)
+        assert kept_files(cluster, 2, PLAIN)
+
+    with_cluster(scenario)
+
+
+def test_records_are_not_lost_while_the_replica_with_their_last_copy_is_down() -> None:
+    async def scenario(cluster: Cluster) -> None:
+        await cluster.stop(3)
+        for node_id in (1, 2):
+            harm(cluster, node_id, PLAIN, "records of the middle batch")
+        (found,) = (await cluster.scrub(1)).damage
+        assert not found.has_no_copy
+        assert "broker 3" in found.obstacle
+        cluster.start(3)
+        await cluster.wait_until_ready()
+        await require_whole(cluster, PLAIN)
+
+    with_cluster(scenario)
+
+
+def test_without_a_copy_only_the_damaged_batch_is_lost() -> None:
+    async def scenario(cluster: Cluster) -> None:
+        for node_id in cluster.node_ids:
+            harm(cluster, node_id, PLAIN, "records of the middle batch")
+        await cluster.scrub(1)
+        await until(lambda: all(found and found[0].has_no_copy for found in (open_damage(cluster, node_id) for node_id in cluster.node_ids)))
+        (found,) = open_damage(cluster, 1)
+        assert found.end_offset - found.start_offset <= 3
+        with pytest.raises(RecordsLost):
+            await cluster.log(1, PLAIN).read_cold(found.start_offset, size_bytes_max=1000, end_offset=found.end_offset)
+
+        await asyncio.gather(*(cluster.broker(node_id).repairs.accept_loss(Selection(PLAIN.topic)) for node_id in cluster.node_ids))
+        left = {offset: record for offset, record in lived(3).views[PLAIN].records.items() if not found.start_offset <= offset < found.end_offset}
+        for node_id in cluster.node_ids:
+            assert (await cluster.view(node_id, PLAIN)).records == left
+
+    with_cluster(scenario)
+
+
+def test_an_accepted_loss_is_no_copy_for_another_replica() -> None:
+    async def scenario(cluster: Cluster) -> None:
+        for node_id in cluster.node_ids:
+            harm(cluster, node_id, PLAIN, "records of the middle batch")
+        await cluster.scrub(1)
+        await cluster.broker(1).repairs.accept_loss(Selection(PLAIN.topic))
+        await asyncio.sleep(60)
+        assert not open_damage(cluster, 1)
+        assert open_damage(cluster, 2)
+
+    with_cluster(scenario)
+
+
+def test_a_compacted_log_without_a_whole_copy_is_kept_on_all_replicas() -> None:
+    async def scenario(cluster: Cluster) -> None:
+        for node_id, kind in zip(cluster.node_ids, ("records of the middle batch", "records of the last batch", "zeroed block"), strict=True):
+            harm(cluster, node_id, COMPACTED, kind, segment=0)
+        await asyncio.gather(*map(cluster.scrub, cluster.node_ids))
+        await asyncio.sleep(60)
+        for node_id in cluster.node_ids:
+            (found,) = open_damage(cluster, node_id)
+            assert found.needs_whole_copy
+            assert found.has_no_copy
+            assert len((await cluster.view(node_id, COMPACTED)).records) > len(lived(3).views[COMPACTED].records) // 2
+
+    with_cluster(scenario)
+
+
+@pytest.mark.parametrize("name", [PLAIN, COMPACTED], ids=str)
+@pytest.mark.parametrize(
+    "kind", ["high base offset of the last batch", "high length of the middle batch", "leader epoch of the last batch", "cut between batches"]
+)
+def test_a_new_replica_does_not_copy_damage_that_no_scrub_has_found(name: TopicPartition, kind: str) -> None:
+    async def scenario(cluster: Cluster) -> None:
+        await cluster.stop(3)
+        for file in cluster.disks[3].list(f"/node-3/{name}"):
+            if file != "partition.metadata":
+                cluster.disks[3].remove(f"/node-3/{name}/{file}")
+        harm(cluster, 1, name, kind, segment=0)
+        cluster.start(3)
+        await cluster.wait_until_ready()
+        await until(cluster.is_in_sync)
+        await require_whole(cluster, name)
+        assert not kept_files(cluster, 3, name)
+
+    with_cluster(scenario)
+
+
+def test_the_cleaner_finds_damage_and_continues_after_the_repair() -> None:
+    async def scenario(cluster: Cluster) -> None:
+        harm(cluster, 3, COMPACTED, "low base offset of the middle batch", segment=0)
+        await cluster.write(COMPACTED, 60)
+        await until(lambda: kept_files(cluster, 3, COMPACTED) or cluster.broker(3).repairs.report().disks[0].repairs)
+        await until(lambda: cluster.is_in_sync() and not open_damage(cluster, 3))
+        await until(lambda: cluster.nodes[3].broker.replicas._logs.cleaned_offsets.get(COMPACTED, 0) > lived(3).views[COMPACTED].end_offset)
+        assert (await cluster.view(3, COMPACTED)).table == (await cluster.view(1, COMPACTED)).table
+
+    with_cluster(scenario, settings=CLEANING)
+
+
+@pytest.mark.parametrize("name", [PLAIN, COMPACTED], ids=str)
+@pytest.mark.parametrize("step", [pytest.param(step, marks=[] if step % 16 == 5 else pytest.mark.soak) for step in range(80)])
+def test_a_power_loss_at_any_step_of_a_repair_loses_nothing(name: TopicPartition, step: int) -> None:
+    async def scenario(cluster: Cluster) -> None:
+        harm(cluster, 3, name, "zeroed block", segment=0)
+        steps = iter(range(step))
+        is_lost = asyncio.Event()
+
+        def on_operation(operation: str, path: str) -> None:
+            if is_lost.is_set() or (str(name) in path and operation in ("rename", "remove", "sync", "sync_directory") and next(steps, None) is None):
+                is_lost.set()
+                raise StorageError("the power is gone")
+
+        cluster.disks[3].on_operation = on_operation
+        cluster.broker(3).repairs.scrubber.request(Selection(name.topic))
+        await asyncio.wait([asyncio.create_task(is_lost.wait())], timeout=3)
+        await cluster.kill(3)
+        cluster.disks[3].on_operation = None
+        cluster.disks[3].crash(random.Random(step))
+        cluster.start(3)
+        await cluster.wait_until_ready()
+        await until(cluster.is_in_sync)
+        await cluster.scrub(3)
+        await require_whole(cluster, name)
+
+    with_cluster(scenario)
+
+
+def test_a_regular_scrub_keeps_its_rate_and_continues_after_a_restart(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(scrubber, "LOG_COST_BYTES", 0)
+    monkeypatch.setattr(scrubber, "LOOK_INTERVAL_MS", 1000)
+    monkeypatch.setattr(scrubber, "SAVE_INTERVAL_MS", 0)
+
+    async def scenario(cluster: Cluster) -> None:
+        cluster.disks[1].remove("/node-1/raftlog-scrub.json")
+        await cluster.stop(1)
+        await cluster.start_all()
+        first = cluster.broker(1).repairs.scrubber
+        began_s = cluster.loop.time()
+        await until(lambda: first.read_bytes > first.total_bytes // 2 > 0)
+        assert cluster.loop.time() - began_s >= (first.read_bytes - 2 * 4096) / 1024  # A read counts before its wait.
+        await cluster.kill(1)
+
+        await cluster.start_all()
+        repairs = cluster.broker(1).repairs
+        await until(lambda: repairs.report().disks[0].checked_ms > 0)
+        assert repairs.scrubber.read_bytes <= first.total_bytes - first.read_bytes + 2 * 4096
+        read_bytes = repairs.scrubber.read_bytes
+        await asyncio.sleep(30)
+        assert repairs.scrubber.read_bytes == read_bytes
+
+    with_cluster(scenario, nodes=1, settings={**SETTINGS, "log.scrub.interval.ms": "1000000", "log.scrub.bytes.per.second": "1024"})
+
+
+def test_damaged_files_are_deleted_some_time_after_their_repair(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(scrubber, "KEPT_MS", 20_000)
+    monkeypatch.setattr(scrubber, "LOOK_INTERVAL_MS", 1000)
+
+    async def scenario(cluster: Cluster) -> None:
+        harm(cluster, 1, PLAIN, "records of the middle batch")
+        await cluster.scrub(1)
+        await asyncio.sleep(30)
+        assert kept_files(cluster, 1, PLAIN), "they stay while the log is not whole"
+        await cluster.broker(1).repairs.accept_loss(Selection(PLAIN.topic))
+        await asyncio.sleep(10)
+        assert kept_files(cluster, 1, PLAIN), "the time counts from the end of the damage"
+        await until(lambda: not kept_files(cluster, 1, PLAIN))
+
+    with_cluster(scenario, nodes=1)
