@@ -160,7 +160,7 @@ def test_a_compacted_log_without_a_whole_copy_is_kept_on_all_replicas() -> None:
 )
 def test_a_new_replica_does_not_copy_damage_that_no_scrub_has_found(name: TopicPartition, kind: str) -> None:
     async def scenario(cluster: Cluster) -> None:
-        await cluster.stop(3)
+        await cluster.kill(3)  # After a clean stop, it would repair the lost log instead of fetching it.
         for file in cluster.disks[3].list(f"/node-3/{name}"):
             if file != "partition.metadata":
                 cluster.disks[3].remove(f"/node-3/{name}/{file}")

@@ -87,6 +87,8 @@ def test_the_same_settings_are_dynamic_as_in_kafka() -> None:
         "replica.alter.log.dirs.io.max.bytes.per.second",
         "cordoned.log.dirs",
         "errors.deadletterqueue.group.enable",
+        "log.scrub.interval.ms",  # Kafka has no scrub.
+        "log.scrub.bytes.per.second",
         "group.streams.assignment.interval.ms",
         "remote.fetch.max.wait.ms",
         "remote.list.offsets.request.timeout.ms",

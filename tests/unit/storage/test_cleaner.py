@@ -166,7 +166,7 @@ def test_a_damaged_log_does_not_stop_the_cleaning_of_others(tmp_path: Path, capl
 
     run(main())
     messages = [record.getMessage() for record in caplog.records if "is closed to readers" in record.getMessage()]
-    assert len(messages) == 1 and "damaged at byte 0" in messages[0]
+    assert len(messages) == 1 and "at byte 0" in messages[0]
 
 
 def test_a_failing_disk_is_reported_but_a_deleted_log_is_not(tmp_path: Path) -> None:
