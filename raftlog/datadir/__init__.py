@@ -5,6 +5,8 @@ aside.py       reads and discards set-aside records     restoring.py   writes th
 disks.py       finds lost disks, and accepts new ones   recovery.py    recovers a lost metadata quorum
 migration.py   examines a node for the other system     unpacking.py   unpacks batches up to a limit
 full_disk.py         deletes the oldest segments of a stopped node
+metadata_damage.py   checks the metadata log and the identity files for the doctor
+lost_topics.py       finds the topics that a damaged metadata log has lost, for recovery.py
 plugin_settings.py   translates the settings of the archive for migration.py
 tiered_gaps.py       finds the records that Kafka would delete without uploading them, for migration.py
 

@@ -14,7 +14,7 @@ from raftlog.errors import StorageError
 from raftlog.storage import checkpoints, inventory
 from raftlog.storage.files import OsFiles, is_locked
 from raftlog.system.permissions import let_others_read
-from raftlog.system.shells import SHELL
+from raftlog.text.shell import shell_command
 
 RUNNING_WAIT_S: Final = 3.0  # A running node that lacks logs looks for the acceptance twice a second.
 POLL_S: Final = 0.05
@@ -42,19 +42,18 @@ def losses(directories: Sequence[str], settings: Settings | None) -> Iterator[Lo
         yield Loss(text, "The node does not start. Put that directory first in log.dirs, or name it in metadata.log.dir.", "", other)
     elif settings is not None and settings.is_controller and inventory.lacks_metadata_log(files, settings):
         path = settings.metadata_directory
-        remedy = "The node does not start without it. Mount its disk, or put it back. Without other controllers, the topics are lost with it."
-        yield Loss(f"the metadata log in {path} is missing", remedy, inventory.accept_command(path), path)
+        text = f"the metadata log in {path} is missing"
+        remedy = "The node does not start without it. Mount its disk, or put it back."
+        if [voter.node_id for voter in settings.voters] == [settings.node_id]:
+            recover = shell_command("raftlog", "quorum", "recover", settings.data_directory)
+            yield Loss(text, remedy, recover, path, "only if the log is lost: it rebuilds the topics from their directories")
+        else:
+            yield Loss(text, remedy, inventory.accept_command(path), path)
     for path in directories:
         try:
-            inventory.read(files, path)
             listed = f"{path}/{checkpoints.RECOVERY_POINTS}"
             names = checkpoints.read(files, listed, checkpoints.parse_offsets) if files.exists(listed) else {}
             gone = [str(name) for name in names if not any(files.exists(f"{other}/{name}") for other in directories)]
-        except inventory.DamagedInventory:
-            file = f"{path}/{inventory.INVENTORY}"
-            remedy = "The node can't use the directory. Without the file, it takes the directory for an old copy."
-            yield Loss(f"{file} is damaged", remedy, SHELL.remove(file), file, "its replicas then do not lead before they have caught up")
-            continue
         except StorageError:
             continue
         if gone:

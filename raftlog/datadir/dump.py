@@ -108,7 +108,7 @@ def _entries(path: str, choice: Choice) -> Iterator[Entry]:
         return _dump_checkpoint(path, ("epoch", "start_offset") if name == _TEXT_EPOCHS else ("topic", "partition", "offset"))
     if name in ("partition.metadata", "meta.properties"):
         return _dump_properties(path, ": " if name == "partition.metadata" else "=")
-    if name in ("quorum-state", ".kafka_cleanshutdown") or suffix == ".json":
+    if name in ("quorum-state", "raftlog-sync-mark", ".kafka_cleanshutdown") or suffix == ".json":
         return _dump_json(path)
     raise UnknownFile(f"{path} is not a segment, index, snapshot or checkpoint")
 

@@ -29,8 +29,8 @@ from raftlog.errors import ApiError, ConfigError, RaftlogError
 from raftlog.ids import CLAIM_CONFIG_PREFIX, METADATA_TOPIC
 from raftlog.protocol.batches import decode_batch
 from raftlog.quorum.disk.adoption import read_log
-from raftlog.quorum.disk.journal import STATE_FILE
 from raftlog.quorum.disk.snapshots import decode_snapshot, latest_snapshot_file
+from raftlog.quorum.disk.state_file import STATE_FILE
 from raftlog.server.run import exposed_addresses
 from raftlog.slices import at_once
 from raftlog.storage import checkpoints

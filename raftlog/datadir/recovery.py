@@ -8,13 +8,14 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import re
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Final, NamedTuple
+from typing import NamedTuple
+
+from msgspec.structs import replace
 
 from raftlog.config.node import Settings
-from raftlog.core.log.checkpoint_text import parse_checkpoint
 from raftlog.core.metadata.image import MetadataImage
+from raftlog.datadir.lost_topics import StoredReplica, rebuild_topics, stored_replicas
 from raftlog.environment import Files, Network
 from raftlog.errors import StorageError, WrongDirectory
 from raftlog.ids import METADATA_TOPIC, NO_NODE, NodeId, Offset
@@ -24,15 +25,14 @@ from raftlog.network.peers import PeerConnection
 from raftlog.quorum.peers.handshake import QUESTION_TIMEOUT_MS, ask_standing
 from raftlog.quorum.repair.lineage import copy_path
 from raftlog.quorum.repair.recovered import Recovery, RecoveryRefused, ask_all
-from raftlog.quorum.repair.recovery import StoredLog, read_stored_log, remove_former_log, undo_recovery, write_recovered_log
+from raftlog.quorum.repair.recovery import remove_former_log, undo_recovery, write_recovered_log
+from raftlog.quorum.repair.stored_log import StoredLog, read_stored_log, wholly_lost_log
 from raftlog.quorum.states import Standing
 from raftlog.quorum.voter_set import Address, VoterSet, addresses_of_settings, member_of_settings, voters_of_settings
-from raftlog.storage import checkpoints
+from raftlog.storage import checkpoints, inventory
 from raftlog.storage.files import OsFiles
 
 __all__ = ["Plan", "RecoveryRefused", "StoredNode", "StoredQuorum", "plan_recovery", "recover", "stored_quorum", "undo"]
-
-_PARTITION: Final = re.compile(r"([a-zA-Z0-9._-]+)-(\d+)")
 
 
 class StoredNode(NamedTuple):
@@ -62,6 +62,7 @@ class Found(NamedTuple):
     end_offset: Offset | None = None
     may_vote: bool = False
     problem: str | None = None
+    is_damaged: bool = False
 
 
 class Plan(NamedTuple):
@@ -75,11 +76,13 @@ class Plan(NamedTuple):
     is_repeated: bool = False  # The node was recovered already, and was not started since.
     unknown_topics: Sequence[str] = ()  # They have logs on these disks, and are not in the metadata log.
     newer_partitions: Sequence[str] = ()  # They have had a leader that is not in the metadata log.
+    rebuilt_topics: Sequence[str] = ()  # A damaged log has lost them, or partitions of them. The disks have them.
+    unlimited_topics: Sequence[str] = ()  # Their settings may be lost, so they keep all records.
 
     @property
     def lost(self) -> list[NodeId]:
-        """The voters whose logs are empty or unknown."""
-        return [each.node_id for each in self.found if not each.end_offset]
+        """The voters whose logs are empty or unknown. A voter with a damaged log still has its disk."""
+        return [each.node_id for each in self.found if not each.end_offset and not each.is_damaged]
 
 
 class StoredQuorum(NamedTuple):
@@ -93,21 +96,21 @@ def stored_quorum(directories: Sequence[str]) -> StoredQuorum | None:
     """Read the most complete metadata log in these log directories. Return None if only the settings have the voters. Raises StorageError."""
     files = OsFiles()
     logs = {path: read_stored_log(files, path) for path in (f"{each}/{METADATA_TOPIC}-0" for each in directories) if files.exists(path)}
-    newest = max(logs.values(), key=_position, default=StoredLog())
+    newest = max(logs.values(), key=lambda log: log.rank, default=StoredLog())
     if newest.voters is None:
         return None
-    awaited = [member for path in logs if (recovery := Recovery.read(files, path)) for member in recovery.awaited]
+    awaited = [member for path in logs if (recovery := _recovery_in(files, path)) for member in recovery.awaited]
     return StoredQuorum(newest.voters.ids, {member.node_id: member.addresses[0] for member in (*awaited, *newest.voters.members)})
 
 
 async def plan_recovery(nodes: Sequence[StoredNode], network: Network | None = None) -> Plan:
     """Find the most complete metadata log. Changes nothing. Raises RecoveryRefused if it is not one of `nodes`; StorageError, ConfigError."""
     cluster_id = _cluster_id(nodes)
-    logs = [(node, read_stored_log(node.files, node.directory)) for node in nodes]
-    node, log = max(logs, key=lambda each: (*_position(each[1]), each[0].settings.is_controller, -each[0].settings.node_id))
+    logs = [(node, _log_of(node)) for node in nodes]
+    node, log = max(logs, key=lambda each: (each[1].rank, each[0].settings.is_controller, -each[0].settings.node_id))
     settings = node.settings
-    recovery = Recovery.read(node.files, node.directory)
-    if recovery is not None and recovery.is_unused(node.files, node.directory):
+    recovery = _recovery_in(node.files, node.directory)
+    if recovery is not None and recovery.is_unused(node.files, node.directory) and not log.gaps:
         return Plan([_found_in(node, log)], node=node, log=log, voters=VoterSet(recovery.awaited), is_repeated=True)
     voters = log.voters or voters_of_settings(settings.voters, settings.controller_listener_names[0])
     addresses = [*(voter.addresses[0] for voter in voters.members), *addresses_of_settings(settings)]
@@ -120,8 +123,15 @@ async def plan_recovery(nodes: Sequence[StoredNode], network: Network | None = N
     if voters.is_majority(able):
         return Plan(found, f"the quorum is not lost: a majority of the voters has its metadata log ({', '.join(map(str, able))}). Start these nodes")
     _check_is_most_complete(node, log, found, answers)
-    unknown, newer = _traces(nodes, log.image)
-    return Plan(found, node=node, log=log, voters=voters, unknown_topics=unknown, newer_partitions=newer)
+    replicas = [replica for each in nodes for replica in stored_replicas(each.files, each.settings.log_dirs, each.settings.node_id)]
+    plan = Plan(found, node=node, log=log, voters=voters)
+    if log.gaps:
+        seen = {each.settings.node_id for each in nodes}
+        rebuilt = rebuild_topics(log.image, replicas, seen=seen, has_lost_snapshot=log.has_lost_snapshot)
+        log = replace(log, image=rebuilt.image)
+        plan = plan._replace(log=log, rebuilt_topics=rebuilt.topics, unlimited_topics=rebuilt.unlimited)
+    unknown, newer = _traces(replicas, log.image)
+    return plan._replace(unknown_topics=unknown, newer_partitions=newer)
 
 
 def recover(plan: Plan, *, now_ms: int) -> str:
@@ -129,7 +139,7 @@ def recover(plan: Plan, *, now_ms: int) -> str:
     node = plan.node
     assert node is not None
     with stopped(node):
-        if _position(read_stored_log(node.files, node.directory)) != _position(plan.log):
+        if read_stored_log(node.files, node.directory).rank != plan.log.rank:
             raise RecoveryRefused(f"the metadata log of node {node.settings.node_id} has changed meanwhile; repeat the command")
         if plan.is_repeated:
             recovery = Recovery.read(node.files, node.directory)
@@ -197,12 +207,29 @@ async def _ask(settings: Settings, network: Network, addresses: Sequence[Address
     return answers
 
 
-def _position(log: StoredLog) -> tuple[int, Offset]:
-    return log.image.epoch, log.image.offset
+def _log_of(node: StoredNode) -> StoredLog:
+    """Read a node's log. If the only controller has none, its partitions show that it was lost."""
+    settings = node.settings
+    log = read_stored_log(node.files, node.directory)
+    is_alone = [voter.node_id for voter in settings.voters] == [settings.node_id]
+    if log != StoredLog() or not is_alone or not any(stored_replicas(node.files, settings.log_dirs, settings.node_id)):
+        return log
+    # A broker's epoch is the offset of its registration.
+    inventories = filter(None, (inventory.read(node.files, directory) for directory in settings.log_dirs))
+    last_offset = max([0, *(each.broker_epoch for each in inventories)])
+    return wholly_lost_log(node.files, node.directory, end_offset=last_offset + 1)
+
+
+def _recovery_in(files: Files, directory: str) -> Recovery | None:
+    """Return None also if the file is damaged. The next start or recovery writes it again."""
+    try:
+        return Recovery.read(files, directory)
+    except StorageError:
+        return None
 
 
 def _found_in(node: StoredNode, log: StoredLog) -> Found:
-    return Found(node.settings.node_id, node.directory, *_position(log), log.may_vote, log.problem)
+    return Found(node.settings.node_id, node.directory, *log.whole, log.may_vote, log.problem, is_damaged=bool(log.gaps))
 
 
 def _merged(voters: VoterSet, answers: Mapping[Address, Standing | str], stored: Sequence[Found]) -> list[Found]:
@@ -227,10 +254,10 @@ def _check_is_most_complete(node: StoredNode, log: StoredLog, found: Sequence[Fo
         if isinstance(answer, Standing) and answer.end_offset < 0:
             raise RecoveryRefused(f"node {answer.node_id} runs an older release, which does not tell how far its log goes: upgrade it or stop it")
     best = max((each for each in found if each.end_offset), key=lambda each: (each.epoch, each.end_offset), default=None)
-    if best is not None and (best.epoch, best.end_offset or 0) > _position(log):
+    if best is not None and (best.epoch, best.end_offset or 0) > log.whole:
         raise RecoveryRefused(
             f"node {best.node_id} ({best.place}) has the most complete metadata log, up to offset {best.end_offset} in epoch {best.epoch}; "
-            f"that of node {node_id} ends at offset {log.image.offset} in epoch {log.image.epoch}. Stop node {best.node_id}, and run this there"
+            f"that of node {node_id} ends at offset {log.whole.end_offset} in epoch {log.whole.epoch}. Stop node {best.node_id}, and run this there"
         )
     if not log.image.features:
         problem = "" if log.problem is None else f" that can be read ({log.problem})"
@@ -239,21 +266,13 @@ def _check_is_most_complete(node: StoredNode, log: StoredLog, found: Sequence[Fo
         raise RecoveryRefused(f"node {node_id} has a metadata log, but is not a controller: add controller to its process.roles")
 
 
-def _traces(nodes: Sequence[StoredNode], image: MetadataImage) -> tuple[list[str], list[str]]:
+def _traces(replicas: Sequence[StoredReplica], image: MetadataImage) -> tuple[list[str], list[str]]:
     """Return the topics and the partitions whose files show decisions that the image lacks."""
     unknown, newer = set(), set()
-    for settings, files in nodes:
-        for directory in settings.log_dirs:
-            for match in filter(None, map(_PARTITION.fullmatch, files.list(directory))):
-                path, partition = f"{directory}/{match[0]}", image.partition((match[1], int(match[2])))
-                with contextlib.suppress(StorageError):  # After a crash these files may be missing.
-                    topic_id = checkpoints.read(files, f"{path}/{checkpoints.PARTITION_METADATA}", checkpoints.parse_partition_metadata)
-                    if match[1] == METADATA_TOPIC:
-                        continue
-                    if partition is None or topic_id not in image.topic_names:
-                        unknown.add(match[1])
-                        continue
-                    epochs = checkpoints.read(files, f"{path}/{checkpoints.LEADER_EPOCHS}", parse_checkpoint)
-                    if any(int(epoch) > partition.leader_epoch for epoch, _ in epochs):
-                        newer.add(match[0])
+    for replica in replicas:
+        partition = image.partition(replica.name)
+        if partition is None or replica.topic_id not in image.topic_names:
+            unknown.add(replica.name.topic)
+        elif replica.leader_epoch > partition.leader_epoch:
+            newer.add(str(replica.name))
     return sorted(unknown), sorted(newer)

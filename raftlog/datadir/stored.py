@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import errno
 import os
 import re
 from bisect import bisect_left
@@ -23,9 +24,10 @@ from raftlog.quorum.disk.snapshots import decode_snapshot
 from raftlog.quorum.membership.identity import FILE as VOTERS_FILE
 from raftlog.quorum.membership.missing import FILE as MISSING_FILE
 from raftlog.quorum.membership.missing import Missing as Missing
-from raftlog.quorum.repair.recovery import read_stored_log
+from raftlog.quorum.repair.stored_log import read_stored_log
 from raftlog.storage.checkpoints import META_PROPERTIES, MetaProperties
 from raftlog.storage.directory_names import STRAY_SUFFIX, is_trash
+from raftlog.storage.file_damage import UNREADABLE
 from raftlog.storage.files import OsFiles
 from raftlog.storage.scanning import Found, Scan
 from raftlog.storage.segment_files import INDEX_SUFFIX, LOG_SUFFIX
@@ -85,6 +87,12 @@ def identity_of(directory: Path) -> MetaProperties | None:
         return MetaProperties.parse((directory / META_PROPERTIES).read_text(encoding="utf-8"))
     except FileNotFoundError:
         return None
+    except ValueError:
+        raise ValueError("a field is missing or has no valid value") from None
+    except OSError as error:
+        if error.errno == errno.EIO:
+            raise ValueError(UNREADABLE) from None
+        raise
 
 
 def is_log_directory(directory: Path) -> bool:
@@ -142,6 +150,10 @@ def read_metadata(directory: Path) -> StoredMetadata:
                 return StoredMetadata(image, newest_ms, f"{segment.name} at byte {scan.position}: {scan.problem}")
     except RaftlogError as error:
         return StoredMetadata(image, newest_ms, str(error), is_newer=level > METADATA_VERSION)
+    except OSError as error:
+        if error.errno != errno.EIO:
+            raise
+        return StoredMetadata(image, newest_ms, UNREADABLE)
     return StoredMetadata(image, newest_ms)
 
 

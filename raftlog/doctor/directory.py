@@ -17,6 +17,7 @@ from raftlog.config.node import Settings
 from raftlog.config.topic import KEYS, TopicConfig
 from raftlog.config.types import text_of
 from raftlog.datadir.disks import losses
+from raftlog.datadir.metadata_damage import damaged_identity_files
 from raftlog.datadir.stored import (
     PartitionFiles,
     StoredMetadata,
@@ -27,13 +28,12 @@ from raftlog.datadir.stored import (
     partitions_in,
     read_metadata,
 )
-from raftlog.errors import ConfigError
+from raftlog.errors import ConfigError, StorageError
 from raftlog.ids import TopicPartition
 from raftlog.local.machine_files import configs_in, why_not_all_start
 from raftlog.local.node_files import CONFIG_FILE, DATA_DIRECTORY, META_PROPERTIES, log_directories, read_properties, remembered_cluster_id
 from raftlog.local.running import RESTORE_FOLDER
 from raftlog.system.file_systems import is_read_only, space_of
-from raftlog.system.shells import SHELL
 from raftlog.text.display import size_text
 from raftlog.text.properties import read_text
 from raftlog.text.shell import shell_command
@@ -46,11 +46,17 @@ from .checks.settings import TOPIC_SETTINGS
 from .facts import Broker, Clock, Damage, Directory, Facts, Growth, Partition, Setting
 from .findings import listed, some, verb
 from .growth import kept_on_disk, largest_topic
+from .metadata_files import damages_of_controller, repairable
 from .stored_quorum import StoredController, quorum_damages
 from .topic_ids import damaged_topic_ids
 
 # The settings of a node without a usable .properties file. Only the defaults of topics are used.
 UNKNOWN_NODE: Final = "node.id=0\ncontroller.quorum.voters=0@127.0.0.1:1\nlisteners=PLAINTEXT://127.0.0.1:2,CONTROLLER://127.0.0.1:1"
+
+WITHOUT_IDENTITY: Final = (
+    "The node can't use the directory without it. Keep the logs, and write the file again: version=1, node.id, the cluster.id "
+    "of the other nodes, and the directory.id that the node's registration in the metadata log has."
+)
 
 
 class NodeFiles(NamedTuple):
@@ -65,7 +71,7 @@ def read_directory(path: Path) -> Facts:
     facts = Facts()
     try:
         if (path / RESTORE_FOLDER).exists():
-            meaning = "The cluster does not start. Unless `raftlog restore` is still running, repeat that command, or delete the directory."
+            meaning = "The cluster does not start. Unless `raftlog restore` is still running, repeat that command."
             return Facts(damages=[Damage(f"the restore into {path} has not finished", meaning, path=str(path))])
         nodes = nodes_in(path)
         facts.is_raftlog = any(is_of_raftlog(place) for node in nodes for place in node.directories)
@@ -79,19 +85,22 @@ def read_directory(path: Path) -> Facts:
             newest = max((found for _, found in stored), key=lambda found: found.image.offset, default=StoredMetadata())
             metadata.append((newest, settings))
             controllers += controller_of(node, settings, stored)
-            for place, found in stored:
+            for place, _ in stored:
                 files = partitions_in(place)
                 directories.append(directory_of(place, files, settings, newest))
-                damages += [*damages_of_metadata(place, found), *damages_in(place, files), *damaged_topic_ids(place, files, newest.image)]
+                damages += [*damages_in(place, files), *damaged_topic_ids(place, files, newest.image)]
                 facts.set_aside = [*(facts.set_aside or ()), set_aside_in_directory(place, newest.image, damages)]
         unfit = why_not_all_start(path) if (path / CONFIG_FILE).exists() else []
         damages += [Damage(text, "Not all brokers of this machine can start.", path=str(path)) for text in unfit]
         unknown = load(UNKNOWN_NODE)
         latest = max(metadata, key=lambda found: found[0].image.offset)
         damages += damages_of_archive([settings for _, settings in metadata if settings.is_broker and settings != unknown], latest[0].image)
-        damages[:0] = [*mixed_clusters(nodes), *quorum_damages(path, controllers)]
+        of_controllers = [damage for controller in controllers for damage in damages_of_controller(path, controller)]
+        damages[:0] = [*mixed_clusters(nodes), *quorum_damages(path, controllers), *of_controllers]
     except OSError as error:
         raise file_error(error.filename or path, error) from None
+    except StorageError as error:
+        raise ClientError(str(error)) from None
     facts.damages, facts.directories = damages, directories
     add_metadata(facts, *latest)
     return facts
@@ -188,14 +197,6 @@ def topic_settings(settings: Settings, own: Mapping[str, str]) -> dict[str, Sett
     return {name: Setting(text_of(getattr(config, KEYS[name].field)) or "", "topic" if name in own else "default") for name in TOPIC_SETTINGS}
 
 
-def damages_of_metadata(place: Path, stored: StoredMetadata) -> Iterator[Damage]:
-    if stored.problem is not None and not stored.is_newer:
-        text = f"the metadata log in {place} is damaged: {stored.problem}"
-        meaning = "If the node does not start, delete its directory and prepare it again: it copies the metadata from the other controllers."
-        command = shell_command("raftlog", "log", "dump", place / "__cluster_metadata-0")
-        yield Damage(text, meaning, command, "shows where", str(place))
-
-
 # --- log directories --------------------------------------------------------------------------------------------------
 
 
@@ -203,20 +204,30 @@ def conflicts(node: NodeFiles, settings: Settings | None) -> Iterator[Damage]:
     """Log directories that are missing, or belong to other nodes or clusters."""
     expected = None if node.config is None else read_properties(node.config).get("node.id")
     clusters = set()
-    lost = list(losses([str(place) for place in node.directories], settings))
+    node_id = int(expected) if expected is not None and expected.isdecimal() else None
+    damaged = [damage for place in node.directories for damage in damaged_identity_files(place, node_id)]
+    yield from map(repairable, damaged)
+    rebuilt = {Path(damage.path).parent for damage in damaged if Path(damage.path).name == META_PROPERTIES}
+    lost = [loss for loss in losses([str(place) for place in node.directories], settings) if Path(loss.path) not in rebuilt]
     for loss in lost:
         yield Damage(loss.text, loss.remedy, loss.command, loss.when, loss.path)
-    if node.config is not None and node.directories and not any((place / META_PROPERTIES).exists() for place in node.directories):
+    if node.config is not None and node.directories and not rebuilt and not any((place / META_PROPERTIES).exists() for place in node.directories):
         first = node.directories[0]
         command = shell_command("raftlog", "disk", "accept", *node.directories, "--cluster-id", remembered_cluster_id(node.config) or "CLUSTER_ID")
         text = f"the log directory {first} is {'empty' if first.is_dir() else 'missing'}"
         when = "only if the records are lost: the node copies them from other brokers"
         if settings is not None and [voter.node_id for voter in settings.voters] == [settings.node_id]:
             when = "only if the disk is lost: this is the only controller, so the cluster starts without topics, and other brokers set theirs aside"
+        if first.is_dir() and is_log_directory(first):
+            text = f"{first / META_PROPERTIES} is missing, but the directory has logs"
+            yield Damage(text, WITHOUT_IDENTITY, path=str(first))
+            return
         others = "".join(f" The same holds for {place}." for place in node.directories[1:])
         yield Damage(text, f"The node does not start without it. Mount its disk.{others}", command, when, str(first))
         return
     for place in node.directories:
+        if place in rebuilt:
+            continue
         if not place.is_dir():
             if all(loss.path != str(place) for loss in lost):
                 yield Damage(f"the log directory {place} is missing", "A disk may not be mounted.", path=str(place))
@@ -224,7 +235,7 @@ def conflicts(node: NodeFiles, settings: Settings | None) -> Iterator[Damage]:
         try:
             identity = identity_of(place)
         except ValueError as error:
-            yield Damage(f"{place / META_PROPERTIES} is damaged: {error}", "The node can't start with it.", path=str(place))
+            yield Damage(f"{place / META_PROPERTIES} is damaged: {error}", WITHOUT_IDENTITY, path=str(place))
             continue
         if identity is not None:
             clusters.add(identity.cluster_id)
@@ -306,7 +317,6 @@ def damages_in(place: Path, files: Iterable[PartitionFiles]) -> Iterator[Damage]
         text = (
             f"{some([each.name for each in stray], 'partition')} in {place} with {size} no longer {verb(len(stray), 'belongs', 'belong')} to the node"
         )
-        meaning = "The cluster does not use these files. They are kept in case a topic was lost by mistake."
-        yield Damage(
-            text, meaning, SHELL.remove(*(each.path for each in stray), with_content=True), "if no topic is missing", str(place), is_problem=False
-        )
+        meaning = "The cluster does not use these files. They may be the only copy of a lost topic: move them to another disk if you need the space."
+        command = shell_command("raftlog", "log", "dump", names=[stray[0].path])
+        yield Damage(text, meaning, command, "shows the records", str(place), is_problem=False)

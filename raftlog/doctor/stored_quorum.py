@@ -39,7 +39,7 @@ def quorum_damages(path: Path, nodes: Sequence[StoredController]) -> Iterator[Da
         if clusters := other_clusters(note):
             yield wrong_cluster(node, note, clusters)
             return
-    whole = [node for node in nodes if node.metadata.image.offset > 0]
+    whole = [node for node in nodes if node.metadata.image.offset > 0 or node.metadata.problem is not None]
     newest = max(whole, key=lambda node: (node.metadata.image.epoch, node.metadata.image.offset), default=None)
     empty = {node.node_id for node in nodes} - {node.node_id for node in whole}
     if empty and newest is not None:

@@ -23,6 +23,8 @@ from raftlog.datadir import recovery
 from raftlog.datadir.recovery import Plan, StoredNode
 from raftlog.errors import ConfigError
 from raftlog.server.run import exposed_addresses
+from raftlog.storage.file_damage import MISSING
+from raftlog.text.display import counted
 from raftlog.text.shell import shell_command
 
 from .machine_files import machine_directory, start_command
@@ -128,11 +130,13 @@ def notes_of(plan: Plan) -> list[str]:
     node_id = plan.node.settings.node_id
     if plan.is_repeated:
         return [f"The quorum was recovered on node {node_id} already."]
-    last = f", written at {datetime.fromtimestamp(plan.log.newest_ms / 1000).astimezone():%Y-%m-%d %H:%M:%S %Z}" if plan.log.newest_ms > 0 else ""
-    notes = [
-        f"Node {node_id} has the most complete metadata log that was found. It ends at offset {plan.log.image.offset}{last}.",
-        "It is unknown whether the lost controllers made later changes to topics, settings, users or ACLs. If they did, these changes are lost.",
-    ]
+    last = f", written at {_time_text(plan.log.newest_ms)}" if plan.log.newest_ms > 0 else ""
+    notes = [f"Node {node_id} has the most complete metadata log that was found. It ends at offset {plan.log.image.offset}{last}."]
+    if plan.voters.ids != {node_id}:
+        notes.append(
+            "It is unknown whether the lost controllers made later changes to topics, settings, users or ACLs. If they did, these changes are lost."
+        )
+    notes += _notes_of_damage(plan)
     if silent := [str(each.node_id) for each in plan.found if each.end_offset is None]:
         notes.append(f"These controllers did not answer: {', '.join(silent)}. If one still has its disk, start it first, and repeat the command.")
     if plan.unknown_topics:
@@ -145,3 +149,35 @@ def notes_of(plan: Plan) -> list[str]:
     if not plan.voters.kraft_version:
         notes.append("The recovery raises kraft.version to 1.")
     return notes
+
+
+def _notes_of_damage(plan: Plan) -> list[str]:
+    """Say what a damaged log has lost, and what takes its place."""
+    if not plan.log.gaps:
+        return []
+    notes = []
+    for gap in plan.log.gaps:
+        after = f", after {_time_text(gap.after_ms)}" if gap.after_ms > 0 else ""
+        before = f", before {_time_text(gap.before_ms)}" if gap.before_ms > 0 else ""
+        notes.append(f"The log is damaged: it has lost the changes at offsets {gap.start_offset} to {gap.end_offset - 1}{after}{before}.")
+    if plan.log.problem == MISSING:
+        notes = ["The whole log is missing. If its disk is only not mounted, or the cluster has other controllers, do not continue."]
+    elif plan.log.has_lost_snapshot:
+        notes.append("A snapshot had these changes. What can still be read of it is used.")
+    notes.append(
+        "Settings, users and ACLs that were changed there have their earlier values, and deleted ones are back. "
+        "If you have raised a topic's own retention at that time, copy its directories before the start: the earlier value applies again."
+    )
+    notes.append(f"{counted(len(plan.log.image.topics), 'topic')} will be in the cluster.")
+    if plan.rebuilt_topics:
+        notes.append(f"These topics are rebuilt from the directories of their partitions: {', '.join(plan.rebuilt_topics)}")
+    if plan.unlimited_topics:
+        notes.append(
+            "A retention may be lost. So these topics get -1, no limit, where they have no retention.ms or retention.bytes of their own: "
+            + ", ".join(plan.unlimited_topics)
+        )
+    return notes
+
+
+def _time_text(time_ms: int) -> str:
+    return f"{datetime.fromtimestamp(time_ms / 1000).astimezone():%Y-%m-%d %H:%M:%S %Z}"

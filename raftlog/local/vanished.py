@@ -5,12 +5,16 @@ A node that has lost only some of its log directories notices that by itself.
 
 from __future__ import annotations
 
+import contextlib
 import os
 from collections.abc import Collection, Sequence
 from pathlib import Path
 from typing import Final
 
 from raftlog.client.errors import ClientError, InvalidArgument, file_error
+from raftlog.errors import StorageError
+from raftlog.storage.files import OsFiles
+from raftlog.storage.identity_files import heal_identity
 from raftlog.text.shell import shell_command
 
 from .growth import write_nodes
@@ -45,6 +49,10 @@ def recover_nodes(directory: Path, found: Sequence[int], *, count: int, replaced
     `found` are the nodes that have their settings, and `count` is the number of nodes that the cluster is to have.
     """
     places = {number: log_directories(read_properties(config_of(directory, number))) for number in found}
+    for number, each in places.items():
+        for place in each:
+            with contextlib.suppress(StorageError):  # The node reports it.
+                heal_identity(OsFiles(), str(place), node_id=number)
     empty = [number for number in found if places[number] and not any(_cluster_ids(places[number]))]
     gone = _gone(directory, found, [place for each in places.values() for place in each], count=count)
     missing = {number: places[number][0] / META_PROPERTIES for number in empty} | {number: config_of(directory, number) for number in gone}

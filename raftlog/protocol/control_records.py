@@ -16,7 +16,7 @@ from msgspec import Struct
 from raftlog.errors import CorruptMessage
 from raftlog.ids import NO_TIMESTAMP, LeaderEpoch, NodeId, Offset, ProducerEpoch, ProducerId
 from raftlog.protocol.batches import Record, encode_batch
-from raftlog.protocol.declarations import Int16, Int64, Layout, Versions
+from raftlog.protocol.declarations import Int16, Int32, Int64, Layout, Versions
 from raftlog.protocol.primitives import UNREADABLE
 from raftlog.protocol.schemas import ITEM_LIMIT, ITEMS_PER_REQUEST_MAX, Fields, data_message
 
@@ -35,14 +35,36 @@ class ControlType(enum.IntEnum):
 
 
 class SnapshotHeader(Struct, frozen=True, kw_only=True):
-    """The first record of a snapshot. `raft_index`, which Kafka does not have, is the index of the last entry in it."""
+    """The first record of a snapshot. Kafka does not have the tagged fields, and ignores them.
+
+    `raft_index` is the index of the last entry in it. `end_offset` repeats the file's name.
+    """
 
     version: Int16 = 0
     last_contained_ms: Int64
     raft_index: Annotated[Int64 | None, Versions(tag=16000)] = None
+    end_offset: Annotated[Int64 | None, Versions(tag=16001)] = None
+
+
+class ChangeVoter(Struct, frozen=True):
+    voter_id: Int32
+
+
+class LeaderChange(Struct, frozen=True, kw_only=True):
+    """The first record of a leader in the metadata log.
+
+    `epoch` repeats the batch's leader epoch where the CRC covers it. Kafka ignores it.
+    """
+
+    version: Int16 = 0
+    leader_id: Int32
+    voters: tuple[ChangeVoter, ...]
+    granting_voters: tuple[ChangeVoter, ...] = ()
+    epoch: Annotated[Int32 | None, Versions(tag=16000)] = None
 
 
 _SNAPSHOT_HEADER: Final = Layout(SnapshotHeader, 0)
+_LEADER_CHANGE: Final = Layout(LeaderChange, 0)
 
 
 def control_record_key(kind: int) -> bytes:
@@ -92,10 +114,19 @@ def encode_skip(last_offset: Offset, *, epoch: LeaderEpoch) -> bytes:
     return encode_control_batch(ControlType.COMMIT, _END_MARKER.pack(0, 0), base_offset=last_offset, epoch=epoch, timestamp_ms=NO_TIMESTAMP)
 
 
-def encode_leader_change(leader_id: NodeId, voters: Iterable[NodeId]) -> bytes:
+def encode_leader_change(leader_id: NodeId, voters: Iterable[NodeId], *, epoch: LeaderEpoch | None = None) -> bytes:
     out = bytearray()
-    data_message("leader_change_message").version(0).write(out, {"leader_id": leader_id, "voters": [{"voter_id": voter} for voter in voters]})
+    change = LeaderChange(leader_id=leader_id, voters=tuple(map(ChangeVoter, voters)), epoch=epoch)
+    _LEADER_CHANGE.write(out, change)
     return bytes(out)
+
+
+def read_leader_change(value: bytes) -> LeaderChange:
+    """As `decode_leader_change`, but with the field that Kafka does not have. Raises CorruptMessage."""
+    try:
+        return _LEADER_CHANGE.read(value, 0)[0]
+    except UNREADABLE as error:
+        raise CorruptMessage(f"the record of a new leader is damaged: {error}") from None
 
 
 def decode_leader_change(value: bytes) -> Fields:

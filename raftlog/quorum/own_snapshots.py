@@ -47,11 +47,28 @@ class OwnSnapshots:
     def is_writing(self) -> bool:
         return self._writing is not None and not self._is_held
 
+    @property
+    def needs_new_entry(self) -> bool:
+        """True if a new snapshot of this leader would have the name of the damaged one.
+
+        Brokers that are fetching that one would mix the bytes of both.
+        """
+        latest = self._store.latest
+        is_at_end = latest is not None and latest.index == self._raft.journal.last_index
+        return self._store.is_latest_damaged and self._raft.is_leader and is_at_end
+
+    @property
+    def _is_due(self) -> bool:
+        latest = self._store.latest
+        if latest is not None and self._store.is_latest_damaged:
+            return not self._raft.is_leader or self._applier.index > latest.index
+        early_bytes = max(EARLY_BYTES_MIN, EARLY_FACTOR * self._written_bytes)
+        return self._applier.size_bytes >= min(self._bytes_between, early_bytes)
+
     def write_some(self, *, in_use: Collection[SnapshotId]) -> None:
         """Begin a snapshot if one is due, or go on with it. Those `in_use` are being sent to other nodes."""
         if self._writing is None:
-            early_bytes = max(EARLY_BYTES_MIN, EARLY_FACTOR * self._written_bytes)
-            if self._applier.size_bytes < min(self._bytes_between, early_bytes) or self._applier.ready:
+            if not self._is_due or self._applier.ready:
                 return  # What is ready may be a newer snapshot, received from the leader, and the log begins there already.
             records = self._state_machine.take_snapshot()
             if records is None:
@@ -86,6 +103,7 @@ class OwnSnapshots:
             last_contained_ms=applier.timestamp_ms,
             now_ms=self._wall_ms(),
             voters=self._raft.journal.voters.at(applier.index),
+            end_offset=applier.high_watermark,
         )
         applier.size_bytes = 0
         return self._store.begin(snapshot), batches

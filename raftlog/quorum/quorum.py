@@ -10,11 +10,11 @@ from typing import Final
 
 from raftlog.config.node import Settings
 from raftlog.environment import Environment
-from raftlog.errors import ApiError, NotController, OffsetOutOfRange, RaftlogError, RequestTimedOut
+from raftlog.errors import ApiError, NotController, OffsetOutOfRange, RaftlogError, RequestTimedOut, StorageError
 from raftlog.ids import METADATA_TOPIC, METADATA_TOPIC_ID, NO_NODE, NO_UUID, ControllerEpoch, LeaderEpoch, NodeId, Offset
 from raftlog.network.connection import RequestContext, Response
 from raftlog.network.peer_login import PeerLogin
-from raftlog.quorum.disk.adoption import adopt_log
+from raftlog.quorum.disk.adoption import adopt_log, is_interrupted
 from raftlog.quorum.disk.journal import SEGMENT_BYTES
 from raftlog.quorum.engine.raft_state import Timing
 from raftlog.quorum.membership import identity
@@ -25,14 +25,20 @@ from raftlog.quorum.membership.voter_checks import AddressChecks
 from raftlog.quorum.messages import MalformedMessage, Message, Sizes
 from raftlog.quorum.peers.handshake import RAFT_API_KEY, Replaced
 from raftlog.quorum.peers.transport import Links
+from raftlog.quorum.repair import kept_files, recovered
+from raftlog.quorum.repair.bootstrap_file import heal_bootstrap
+from raftlog.quorum.repair.healing import Healing
 from raftlog.quorum.repair.recovered import RecoveredNode
+from raftlog.quorum.repair.stored_log import read_stored_log
 from raftlog.quorum.repeating import repeat
+from raftlog.quorum.scrubbing import Scrub
 from raftlog.quorum.states import CommittedBatch, Leadership, SnapshotId, Standing, StateMachine, VoterProgress
 from raftlog.quorum.voter import Voter
 from raftlog.quorum.voter_set import Address, Member, VoterSet, member_of_settings, voters_of_settings
 from raftlog.slices import in_slices
 from raftlog.storage import inventory
 from raftlog.storage.checkpoints import PARTITION_METADATA, format_partition_metadata
+from raftlog.storage.file_damage import DamagedFile
 
 __all__ = ["RAFT_API_KEY", "CommittedBatch", "Leadership", "Quorum", "SnapshotId", "StateMachine", "VoterProgress"]
 
@@ -43,6 +49,8 @@ HASTENED_PART_MAX: Final = 0.25
 NOT_READY_PAUSE_MS: Final = 50  # Until a new voter is tried again that has not copied the log yet.
 FIND_PAUSE_MS: Final = 500  # Between two attempts to find the voters.
 TIMER_SLACK_S: Final = 0.001  # The engine acts only after its deadline, not exactly at it.
+SNAPSHOT_POLL_MS: Final = 50  # A scrub looks this often whether a damaged snapshot has been replaced.
+SNAPSHOT_POLLS_MAX: Final = 200
 COMMIT_WAITERS_MAX: Final = 10_000
 REPORT_MS: Final = 2_000  # How often this voter looks for missing ones while there is no leader.
 
@@ -125,6 +133,16 @@ class Quorum:
         self._reported = ""
         self._reports = MissingReports(environment.files, directory)
         self._recovered = RecoveredNode(environment.files, directory, self._voter.members)
+        self._healing = Healing(
+            environment.files,
+            directory,
+            node_id=settings.node_id,
+            listed=voters,
+            chance=environment.random,
+            wall_ms=environment.clock.wall_ms,
+        )
+        self._unreported: list[DamagedFile] = []  # Found by the start. The next scrub returns it.
+        self._scrubbing = asyncio.Lock()
         self._turn_handle: asyncio.Handle | None = None
         self._is_loaded = False
         self._is_accepted = False  # The operator has accepted that this node's log is lost.
@@ -136,14 +154,14 @@ class Quorum:
     async def start(self) -> None:
         """Load the log and the snapshot, and connect to the other voters. A single voter leads when this returns.
 
-        Raises StorageError if the directory is damaged, RecoveryRefused if this node was recovered although another quorum exists.
+        Raises StorageError if the directory is damaged beyond repair, RecoveryRefused if this node was recovered although another quorum exists.
         """
         self._loop = asyncio.get_running_loop()
         self._environment.files.make_directory(self._directory)
+        await self._heal()
         self._write_partition_metadata()
         self._identity.open(self._environment.random)
         self._is_accepted = inventory.is_accepted(self._environment.files, self._settings.metadata_directory)
-        await in_slices(adopt_log(self._environment.files, self._directory))
         await in_slices(self._voter.open())
         self._is_loaded = True
         if await self._recovered.open(self._settings, self._links.ask, end_offset=self._voter.journal.end_offset):
@@ -158,6 +176,61 @@ class Quorum:
         report = repeat(self._look_after_voters, interval_ms=REPORT_MS, what="looking for missing controllers")
         self._reporting = self._loop.create_task(report, name="report missing voters")
         self._turn()
+
+    async def _heal(self) -> None:
+        """Repair the files, and convert them if they are Kafka's."""
+        files = self._environment.files
+        if is_interrupted(files, self._directory):
+            await in_slices(adopt_log(files, self._directory))
+        await in_slices(self._healing.run(data_directory=self._settings.data_directory))
+        self._unreported += self._healing.found
+        if self._healing.is_kafkas:
+            await in_slices(adopt_log(files, self._directory))
+
+    def heal_bootstrap(self) -> None:
+        """Repair `bootstrap.checkpoint`. Raises StorageError if that is impossible, and the log does not have its records."""
+        files = self._environment.files
+
+        def is_needed() -> bool:
+            if self._is_loaded:
+                return self.high_watermark <= 1  # The first entry only names the leader.
+            return not read_stored_log(files, self._directory).image.features
+
+        self._unreported += heal_bootstrap(files, self._settings.metadata_directory, is_needed=is_needed)
+
+    async def scrub(self) -> list[DamagedFile]:
+        """Read all files of the metadata log again, and repair them. The node continues to vote and to lead.
+
+        Return the damage, also what the start or a transfer of a snapshot has found since the last call.
+        """
+        async with self._scrubbing:
+            if not self._is_open:
+                return []
+            files, now_ms = self._environment.files, self._environment.clock.wall_ms()
+            side_files = {identity.FILE: lambda: self._identity.content, recovered.FILE: lambda: self._recovered.content}
+            found = []
+            try:
+                found += await Scrub(files, self._directory, self._voter, side_files=side_files, now_ms=now_ms).run()
+                found += await self._replace_damaged_snapshots()
+                if self._is_open:
+                    self.heal_bootstrap()
+                if self._is_open and not self._identity.has_lost_log:
+                    kept_files.remove_expired(files, self._directory, now_ms=now_ms)
+            except StorageError as error:
+                found.append(DamagedFile(self._directory, str(error)))
+            earlier, self._unreported = self._unreported, []
+            has_log = not self._identity.has_lost_log
+            return [*(damage._replace(is_repaired=damage.is_repaired or has_log) for damage in earlier), *found]
+
+    async def _replace_damaged_snapshots(self) -> list[DamagedFile]:
+        store = self._voter.snapshots
+        for _ in range(SNAPSHOT_POLLS_MAX):
+            if not self._is_open or not store.is_latest_damaged:
+                break
+            self._turn_soon()
+            await asyncio.sleep(SNAPSHOT_POLL_MS / 1000)
+        damages, store.unreported = store.unreported, []
+        return [damage._replace(is_repaired=not store.is_latest_damaged) for damage in damages]
 
     def _write_partition_metadata(self) -> None:
         """Write the file with the topic id that Kafka has in every partition directory."""
@@ -179,6 +252,7 @@ class Quorum:
 
     async def _look_after_voters(self) -> None:
         """Search for missing voters and report them. The leader writes to the log what has changed about the voters."""
+        await self._voter.journal.mark.sync_later()
         await self._refresh_voters()
         if self.leadership.leader_id == NO_NODE:
             listener = self._settings.controller_listener_names[0]
@@ -263,7 +337,11 @@ class Quorum:
 
     def read_snapshot(self, snapshot_id: SnapshotId, *, position: int, size_bytes_max: int) -> tuple[bytes, int]:
         """Return a part of a snapshot, and the size of the whole. Raises SnapshotNotFound, PositionOutOfRange."""
-        return self._voter.snapshots.read(snapshot_id, position=position, size_bytes_max=size_bytes_max)
+        try:
+            return self._voter.snapshots.read(snapshot_id, position=position, size_bytes_max=size_bytes_max)
+        finally:
+            if self._voter.snapshots.is_latest_damaged:
+                self._turn_soon()
 
     def describe(self) -> Sequence[VoterProgress]:
         """Return the progress of all voters. Only the leader knows that of the others."""

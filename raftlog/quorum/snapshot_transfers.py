@@ -5,6 +5,7 @@ A snapshot is sent in chunks. The next one is sent when the node has confirmed t
 
 from __future__ import annotations
 
+import logging
 from typing import Final
 
 from msgspec import Struct
@@ -19,6 +20,8 @@ from raftlog.quorum.messages import Message
 from raftlog.quorum.states import SnapshotId
 
 CHUNK_RETRY_HEARTBEATS: Final = 10  # A chunk without a response is sent again after this many heartbeats.
+
+_log = logging.getLogger(__name__)
 
 
 class _Transfer(Struct):
@@ -40,6 +43,7 @@ class SnapshotTransfers:
         self._sent: dict[NodeId, _Transfer] = {}
         self._received: SnapshotWriter | None = None
         self._received_term = 0  # The term of the leader that sends `_received`.
+        self._refused: Snapshot | None = None  # The last one that arrived damaged. It is logged once.
         self.outgoing: list[tuple[NodeId, Message]] = []
         engine.sending.on_snapshot_wanted = self._wanted
 
@@ -76,7 +80,7 @@ class SnapshotTransfers:
         try:
             data, total_bytes = self._store.read(snapshot.id, position=transfer.position, size_bytes_max=size_bytes_max)
         except SnapshotNotFound:
-            del self._sent[peer]  # It was deleted. The next heartbeat starts with the latest snapshot.
+            del self._sent[peer]  # It was deleted, or is damaged. The next heartbeat starts with the latest snapshot.
             return
         transfer.sent_s = self._raft.now_s()
         chunk = {
@@ -139,6 +143,12 @@ class SnapshotTransfers:
             writer.write(message["data"])
         if writer.position < message["total_bytes"]:
             return writer.position
+        if (problem := writer.problem()) is not None:  # Leaders of earlier releases send their files unchecked.
+            if snapshot != self._refused:
+                _log.error("the leader has sent a damaged snapshot %s (%s); asking for it again", snapshot.id, problem)
+            self._refused = snapshot
+            self._drop_received()
+            return 0
         writer.finish(durable=self._raft.guards.snapshot_durable_first)
         self._received = None
         return -1

@@ -14,7 +14,7 @@ from raftlog.environment import Files
 from raftlog.errors import ApiError, NotController, RecordListTooLarge, RequestTimedOut
 from raftlog.ids import NO_TIMESTAMP, ControllerEpoch, NodeId, Offset
 from raftlog.quorum.applying import Answer, Applier
-from raftlog.quorum.disk.journal import Journal, propose_command, voters_command
+from raftlog.quorum.disk.journal import KIND_NO_OP, Journal, propose_command, voters_command
 from raftlog.quorum.disk.snapshots import Snapshot, SnapshotStore
 from raftlog.quorum.engine.guards import Guards
 from raftlog.quorum.engine.raft import RaftEngine
@@ -214,6 +214,8 @@ class Voter:
         self._leave_if_removed()
         self._outdated.tell_changes()
         self.members.tell_changes()
+        if self._own_snapshots.needs_new_entry:
+            self.engine.propose(KIND_NO_OP, lambda result, reason: None)
         while True:
             self.engine.tick()
             if self._guards.sync_first:

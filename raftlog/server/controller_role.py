@@ -118,6 +118,7 @@ class ControllerRole:
 
     async def start(self) -> None:
         """Open the ports, recover the metadata log, and join the quorum. Raises RaftlogError."""
+        self.quorum.heal_bootstrap()
         self.controller.bootstrap = _bootstrap(self._settings, self._environment)
         if any(isinstance(record, r.TopicRecord) for record in self.controller.bootstrap):
             self.controller.subscribe(self._forget_restored)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 from collections.abc import Coroutine, Mapping
 from dataclasses import replace
@@ -31,6 +32,8 @@ from raftlog.server.dispatch.quotas import QuotaMeter
 from raftlog.server.metrics.endpoint import MetricsServer
 from raftlog.server.metrics.loop_watch import LoopWatch
 from raftlog.storage import checkpoints, inventory
+from raftlog.storage.file_damage import DamagedFile
+from raftlog.storage.identity_files import heal_identity
 from raftlog.storage.manager import LogManager
 
 UPLOADS_TIMEOUT_MS: Final = 2_500  # For the last uploads to the archive, which give up by themselves before that.
@@ -97,6 +100,7 @@ class Node:
         self.failed: asyncio.Future[str] = asyncio.get_running_loop().create_future()
         self._stopping = False
         self._is_refused = False
+        self._healed: list[DamagedFile] = []  # By the start. The next scrub returns them.
 
     @property
     def node_id(self) -> NodeId:
@@ -148,6 +152,9 @@ class Node:
 
     async def _start(self) -> None:
         settings, environment = self.settings, self._environment
+        for directory in settings.log_dirs:
+            with contextlib.suppress(StorageError):  # Opening the directory reports it.
+                self._healed += heal_identity(environment.files, directory, node_id=settings.node_id)
         self.cluster_id = self._identify()
         logger.info("node %d of cluster %s starts, with its data in %s", settings.node_id, self.cluster_id, ", ".join(settings.log_dirs))
         is_accepted = settings.is_controller and inventory.check_metadata_log(environment.files, settings, now_ms=environment.clock.wall_ms())
@@ -219,6 +226,18 @@ class Node:
         if self.failed.done() and not self.failed.cancelled():
             raise NodeFailed(self.failed.result())
         await self._ready
+
+    async def scrub_metadata(self) -> list[DamagedFile]:
+        """Check and repair the identity files of the log directories, and the metadata log of a controller.
+
+        Return the damage that was found since the last call, also by the start.
+        """
+        found, self._healed = self._healed, []
+        if self.logs is not None and not self._stopping:
+            found += await self.logs.standing.scrub()
+        if self.controller is not None:
+            found += await self.controller.quorum.scrub()
+        return found
 
     def fail(self, reason: str) -> None:
         """Report that this node can't continue. The caller of `start` must stop it. Only the first reason is kept."""

@@ -6,6 +6,8 @@ directory_checkpoints.py    what it notes on disk about its logs, and in which o
 directory_names.py      which names in it are partitions; the names of deleted, stray and future logs
 inventory.py, standing.py   what a node remembers about its directories; which of its logs are durable or doubtful
 hangs.py, disk_waits.py     notices a disk that hangs; the operations that wait for one
+identity_files.py       checks and repairs meta.properties and the inventory
+file_damage.py, json_checksums.py, bit_flips.py     read damaged files; checksums of small ones; correct one flipped bit
 segment_counts.py       notices segments that somebody has removed
 log.py                  one partition, from opening to close
 appending.py, reading.py, cutting.py    its other methods: append, read, remove records. log_state.py has what they share

@@ -53,6 +53,7 @@ class LogDirectory(DirectoryCheckpoints):
         """`on_failure` is called once, while `logs` still has the logs that go offline."""
         super().__init__(path, environment.files)
         self.id = NO_UUID  # The directory id in meta.properties. `open` sets it.
+        self.meta_properties = ""  # What that file must say. `open` sets it.
         self.futures: dict[TopicPartition, Log | str] = {}  # Logs that are being moved here. Until it is opened, the path of one.
         self._left: dict[TopicPartition, Log] = {}  # Logs that have moved away. Their files go when the new ones are on disk.
         self.closed_in: BrokerEpoch = NO_BROKER_EPOCH  # The epoch of the broker that closed it cleanly before this start.
@@ -111,6 +112,7 @@ class LogDirectory(DirectoryCheckpoints):
             if self.id == NO_UUID:
                 self.id = self._random_id()
                 self._files.replace(self._path(checkpoints.META_PROPERTIES), MetaProperties(cluster_id, node_id, self.id).format())
+            self.meta_properties = MetaProperties(cluster_id, node_id, self.id).format().decode()
             self.ignores_case = self._files.exists(self._path(checkpoints.META_PROPERTIES.upper()))
             await self._open_logs()
         except BaseException:

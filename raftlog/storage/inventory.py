@@ -18,7 +18,7 @@ from raftlog.environment import Files
 from raftlog.errors import StorageError, WrongDirectory
 from raftlog.ids import METADATA_TOPIC, NO_BROKER_EPOCH, BrokerEpoch
 from raftlog.storage import checkpoints
-from raftlog.system.shells import SHELL
+from raftlog.storage.json_checksums import verified, with_checksum
 from raftlog.text.shell import shell_command
 
 INVENTORY: Final = "raftlog-directory.json"
@@ -29,14 +29,11 @@ ACCEPTED_MS_MAX: Final = 3_600_000  # If no inventory shows whether the node has
 CLOCK_ERROR_MS: Final = 60_000  # The times of files on a network drive come from another clock.
 
 
-class DamagedInventory(StorageError):
-    """An inventory can't be read. The message says what to do."""
-
-
 class Inventory(msgspec.Struct, frozen=True, kw_only=True):
     """The content of `raftlog-directory.json`. Logs are named as their directories."""
 
     version: int = VERSION
+    meta_properties: str = ""  # A copy of that file, see identity_files.py.
     directories: dict[str, str] = {}  # The paths of all log directories of the node, by their ids.
     broker_epoch: BrokerEpoch = NO_BROKER_EPOCH  # The epoch of the last registration that was noted here.
     starts: tuple[str, ...] = ()  # The incarnation ids of the processes since then. Each may have registered.
@@ -68,17 +65,29 @@ def read(files: Files, directory: str) -> Inventory | None:
     if not files.exists(path):
         return None
     try:
-        inventory = msgspec.json.decode(files.read(path), type=Inventory)
-    except (ValueError, msgspec.MsgspecError, RecursionError) as error:
-        remove = SHELL.remove(os.path.abspath(path))
-        raise DamagedInventory(f"{path} is damaged ({error}). Without it, the directory counts as an old copy. Remove it: {remove}") from None
+        inventory = parse(files.read(path))
+    except ValueError as error:
+        raise StorageError(f"{path} is damaged: {error}") from None
     if inventory.version != VERSION:
         raise StorageError(f"{path} has version {inventory.version}, which needs a later release")
     return inventory
 
 
+def parse(content: bytes) -> Inventory:
+    """Raises ValueError. Its text has no bytes of the file."""
+    content = verified(content)
+    try:
+        return msgspec.json.decode(content, type=Inventory)
+    except msgspec.MsgspecError:
+        raise ValueError("a field has the wrong type") from None
+
+
+def encode(inventory: Inventory) -> bytes:
+    return with_checksum(msgspec.json.encode(inventory))
+
+
 async def write(files: Files, directory: str, inventory: Inventory) -> None:
-    await files.replace_later(f"{directory}/{INVENTORY}", msgspec.json.encode(inventory))
+    await files.replace_later(f"{directory}/{INVENTORY}", encode(inventory))
 
 
 def was_used(files: Files, directory: str) -> bool:
@@ -194,7 +203,8 @@ def check_metadata_log(files: Files, settings: Settings, *, now_ms: int) -> bool
     if lacks_metadata_log(files, settings) and not is_allowed:
         raise WrongDirectory(
             f"{directory} has no metadata log, but this node has partitions: mount its disk or put {METADATA_TOPIC}-0 back, and start again. "
-            f"Without other controllers, the cluster begins again without topics. If the log is lost, run this first: {accept_command(directory)}"
+            "If the log of the only controller is lost, `raftlog quorum recover` rebuilds the topics from their directories. "
+            f"To copy the log from other controllers, or to begin again without topics, run this first: {accept_command(directory)}"
         )
     if directory not in settings.log_dirs and files.exists(f"{directory}/{METADATA_TOPIC}-0"):
         files.remove(f"{directory}/{ACCEPTANCE}")

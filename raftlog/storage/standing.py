@@ -11,6 +11,8 @@ from raftlog.errors import StorageError
 from raftlog.ids import NO_BROKER_EPOCH, NO_UUID, BrokerEpoch, DirectoryId, TopicPartition
 from raftlog.storage import inventory
 from raftlog.storage.directory import LogDirectory
+from raftlog.storage.file_damage import DamagedFile
+from raftlog.storage.identity_files import scrub_identity
 from raftlog.storage.inventory import Inventory
 
 
@@ -97,6 +99,18 @@ class Standing:
                 except StorageError as error:
                     directory.fail(error)
 
+    async def scrub(self) -> list[DamagedFile]:
+        """Read the inventory and meta.properties of each directory again, and repair them."""
+        found = []
+        async with self._saving:
+            for directory in self._online:
+                try:
+                    if directory.inventory is not None:
+                        found += await scrub_identity(self._files, directory.path, directory.inventory)
+                except StorageError as error:
+                    found.append(DamagedFile(directory.path, str(error)))
+        return found
+
     def inventory_of(self, directory: LogDirectory) -> Inventory:
         found = self._found[directory]
         unread = {each.path for each in self._directories if each.id == NO_UUID}
@@ -104,6 +118,7 @@ class Standing:
         directories |= {each.id.hex: each.path for each in self._directories if each.id != NO_UUID}
         is_registered = self.broker_epoch != NO_BROKER_EPOCH
         return Inventory(
+            meta_properties=directory.meta_properties,
             directories=directories,
             broker_epoch=self.broker_epoch if is_registered else found.broker_epoch,
             starts=(self.incarnation_id.hex,) if is_registered else found.started(self.incarnation_id.hex).starts,

@@ -11,12 +11,13 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests" / "simulati
 
 from changing_voters import run_changing_voters, run_growing_and_shrinking
 from checker import InvariantViolated
+from damaged_voters import run_damaged_snapshot, run_damaged_voters
 from histories import run_history, run_replaced_leader, run_slow_link
 from mutants import PLANTED, hunt
 
 PROGRESS_EVERY = 100
 FAILURES_SHOWN_MAX = 10
-CHANGING_EVERY = 2  # One seed in this many also simulates voters that are added and removed.
+CHANGING_EVERY = 2  # One seed in this many also simulates voters that are added and removed, and damaged files.
 SLOW_LINK_EVERY = 10  # One seed in this many also simulates a voter behind a slow link.
 
 
@@ -24,7 +25,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(
         prog="scripts/simulate quorum",
         description="Simulate the metadata quorum under a virtual clock: loss, delay, duplication, partitions, slow links, full disks, "
-        "disk errors, crashes that lose unsynced data, voters of the first release, and voters that are added and removed. "
+        "disk errors, damaged files, crashes that lose unsynced data, voters of the first release, and voters that are added and removed. "
         "Raft's invariants are checked after every step. Exit status 1 if one is violated.",
     )
     parser.add_argument("--seeds", type=int, default=1000, metavar="N", help="number of runs (default 1000)")
@@ -57,9 +58,11 @@ def simulate(first: int, count: int, voters: int | None) -> int:
             steps += history.steps
             if voters is None and seed % CHANGING_EVERY == 0:
                 run_changing_voters(seed)
+                run_damaged_voters(seed)
             if voters is None and seed % SLOW_LINK_EVERY == 0:
                 run_growing_and_shrinking(seed)
                 run_slow_link(seed)
+                run_damaged_snapshot(seed)
                 run_replaced_leader(seed)
         except InvariantViolated as broken:
             failed += 1

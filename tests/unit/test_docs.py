@@ -47,7 +47,7 @@ def test_the_readme_and_the_command_list_every_page(capsys: pytest.CaptureFixtur
     assert run(["docs", "--json"]) == 0
     listed = {row["page"] for row in json.loads(capsys.readouterr().out)}
     table = (ROOT / "README.md").read_text(encoding="utf-8").partition("## The manual")[2]
-    assert listed == set(re.findall(r"\[(\w+)\]\(raftlog/", table))
+    assert listed == set(re.findall(r"\[([\w-]+)\]\(raftlog/", table))
 
 
 def test_the_figures_of_the_readme_are_those_of_the_benchmarks() -> None:

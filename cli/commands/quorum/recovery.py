@@ -28,7 +28,7 @@ def recover(
     undo: Annotated[bool, typer.Option("--undo", help="Put the former log back, if the recovered node has not led yet.")] = False,
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask.")] = False,
 ) -> None:
-    """Bring the cluster back after a majority of the controllers has lost its disks.
+    """Bring the cluster back after a majority of the controllers has lost its disks, or has damaged metadata logs.
 
     Stop one controller that still has its disk, and run this on its machine. Let the other controllers run: the command asks them, and names
     the one with the most complete metadata log if it is another. That controller becomes the only voter, and its former log is kept.
@@ -36,6 +36,9 @@ def recover(
 
     Changes that only the lost controllers had are lost. The command can be repeated, also after an interruption. It changes nothing if the
     quorum works, or if a majority of the voters has its logs.
+
+    A damaged log is read past the damage, and topics that it has lost are rebuilt from the directories of their partitions. This is also
+    the way back for the only controller of a cluster.
     """
     from raftlog.local.lost_quorum import notes_of, recover_quorum, undo_recovery
 
@@ -56,7 +59,10 @@ def recover(
         print_text(f"node {plan.node.settings.node_id} is the only voter now; its former metadata log is kept in {kept}")
         print_text("Stop all brokers of Apache Kafka or of older releases first. Other running brokers stop by themselves: start them again.")
         print_text(f"start with: {start}")
-        print_text("Then start the other controllers, those without a disk as new ones with the same ids. They get their votes again by themselves.")
+        if plan.voters.ids - {plan.node.settings.node_id}:
+            print_text(
+                "Then start the other controllers, those without a disk as new ones with the same ids. They get their votes again by themselves."
+            )
         print_text("A partition gets its leader when all other brokers with a replica run. If one is lost as well, `raftlog doctor` says what to do.")
 
 

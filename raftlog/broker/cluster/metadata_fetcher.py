@@ -23,7 +23,7 @@ from raftlog.ids import METADATA_TOPIC, METADATA_TOPIC_ID, NO_NODE, BrokerEpoch,
 from raftlog.network.peer_login import PeerLogin
 from raftlog.network.peers import PeerConnection, PeerUnreachable
 from raftlog.protocol.apis import ApiKey
-from raftlog.protocol.batches import iterate_batches, iterate_records
+from raftlog.protocol.batches import iterate_batches, iterate_records, verify
 from raftlog.protocol.messages import Fields
 from raftlog.quorum.membership.controllers import FIRST_UNKNOWN_ID, Controllers
 from raftlog.quorum.voter_set import voters_in
@@ -247,4 +247,5 @@ class MetadataFetcher:
 
 
 def _decoded(batch: Buffer) -> Iterable[r.MetadataRecord]:
+    verify(batch)  # Controllers of earlier releases send their snapshots unchecked.
     return (r.decode(record.value) for record in iterate_records(batch) if record.value is not None)

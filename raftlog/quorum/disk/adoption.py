@@ -46,7 +46,7 @@ class StoredBatch(NamedTuple):
 
 
 def adopt_log(files: Files, directory: str) -> Generator[None]:
-    """Convert the log in a directory if Kafka has written to it. A damaged log stays as it is: the journal says what is wrong.
+    """Convert the log in a directory if Kafka has written to it. A damaged log stays as it is.
 
     Raises StorageError.
     """
@@ -54,7 +54,7 @@ def adopt_log(files: Files, directory: str) -> Generator[None]:
     for name in files.list(directory):
         if name.endswith(PART_SUFFIX):
             files.remove(f"{directory}/{name}")
-    if not any(name.endswith(READY_SUFFIX) for name in files.list(directory)):
+    if not is_interrupted(files, directory):
         snapshot = latest_snapshot_file(files, directory)
         start_offset = 0 if snapshot is None else snapshot.id.end_offset
         is_kafkas = snapshot is not None and _index_in(files.read(snapshot.path), path=snapshot.path) is None
@@ -66,6 +66,11 @@ def adopt_log(files: Files, directory: str) -> Generator[None]:
         yield from _write(files, f"{directory}/{segment_name(start_offset)}", batches, start_offset=start_offset)
         _log.info("%s was written by Apache Kafka, and goes on here after offset %d", directory, batches[-1].header.last_offset if batches else -1)
     _finish(files, directory)
+
+
+def is_interrupted(files: Files, directory: str) -> bool:
+    """True if a conversion has begun to replace the old log. It must end before the log is checked."""
+    return any(name.endswith(READY_SUFFIX) for name in files.list(directory))
 
 
 def read_log(files: Files, directory: str) -> Generator[None, None, list[StoredBatch] | None]:

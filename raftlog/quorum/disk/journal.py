@@ -26,9 +26,12 @@ from raftlog.ids import NO_LEADER_EPOCH, NO_NODE, ControllerEpoch, LeaderEpoch, 
 from raftlog.protocol.batches import EPOCH_END, BatchHeader, Record, encode_batch, parse_header, patch, verify
 from raftlog.protocol.control_records import ControlType, encode_control_batch, encode_control_records, encode_leader_change
 from raftlog.quorum.disk.snapshots import Snapshot
+from raftlog.quorum.disk.state_file import STATE_FILE, StoredState
+from raftlog.quorum.disk.sync_mark import MarkFile, SyncMark
 from raftlog.quorum.messages import Entry
 from raftlog.quorum.states import SnapshotId
 from raftlog.quorum.voter_set import VoterHistory, VoterSet, control_records, voters_in
+from raftlog.storage.json_checksums import with_checksum
 
 KIND_RECORDS: Final = b"\x00"
 KIND_NO_OP: Final = b"\x01"
@@ -38,7 +41,6 @@ FIRST_INDEX: Final = 1  # Raft's index of the virtual entry before offset 0.
 
 BATCHES_PER_SLICE: Final = 250  # Read between two yields: 2 ms.
 SEGMENT_BYTES: Final = 16 * 1024 * 1024
-STATE_FILE: Final = "quorum-state"
 _LOG_NAME_LENGTH: Final = 20
 _LOG_NAME: Final = re.compile(r"\d{20}\.log")
 
@@ -133,8 +135,14 @@ class Journal:
         self._voted_for: NodeId | None = None
         self._has_won = False  # True if this voter was elected in its term.
         self._state_dirty = False
+        self._stored_term = 0
+        self._has_stored_vote = False  # For another voter. A candidate that loses drops its own vote.
         self._synced_offset: Offset = 0  # Everything before it is on disk.
         self._promised_offset: Offset = 0  # The same, as noted in the state file. A log that ends earlier is damaged.
+        self.mark = MarkFile(files, directory)
+        self.state_content: bytes | None = None  # The state file, as last read or written.
+        self.deletions = 0  # Counts the calls that have deleted written entries.
+        self.is_closed = False
         self.own_epoch_only = True  # See guards.py.
         self.synced_index = FIRST_INDEX
 
@@ -255,7 +263,7 @@ class Journal:
 
     def _no_op(self, term: int) -> bytes:
         """Return the first command of a leader's term: a batch with a LeaderChange record."""
-        change = encode_leader_change(self._node_id, sorted(self.voters.in_force.ids))
+        change = encode_leader_change(self._node_id, sorted(self.voters.in_force.ids), epoch=term)
         batch = encode_control_batch(ControlType.LEADER_CHANGE, change, base_offset=self.end_offset, epoch=term, timestamp_ms=self._wall_ms())
         return KIND_NO_OP + batch
 
@@ -281,6 +289,20 @@ class Journal:
             self._dirty = False
         self.synced_index = self.last_index
         self._synced_offset = self.end_offset
+        self.mark.write(self._current_mark())
+
+    def _current_mark(self) -> SyncMark:
+        """Return what is on disk. A term or vote that is not written yet must not be in the mark."""
+        # A virtual entry has the same offset as the first batch.
+        first = bisect_right(self._base_offsets, self.start_offset) - 1
+        command, _, start_epoch = self._entries[first]
+        return SyncMark(
+            end_offset=self._synced_offset,
+            term=self._stored_term,
+            has_voted=self._has_stored_vote,
+            start_offset=self.start_offset if command else -1,
+            start_epoch=start_epoch,
+        )
 
     def _write_pending(self) -> None:
         segment = self._segments[-1] if self._segments else None
@@ -304,13 +326,19 @@ class Journal:
         return segment
 
     def _write_state(self) -> None:
-        self._files.replace(f"{self._directory}/{STATE_FILE}", self._encode_state())
+        content = with_checksum(self._encode_state())
+        self._files.replace(f"{self._directory}/{STATE_FILE}", content)
+        self.state_content = content
+        self._stored_term = self._term
+        self._has_stored_vote = self._voted_for not in (None, self._node_id)
         self._state_dirty = False
         self._promised_offset = self._synced_offset
 
     def _retract(self, end_offset: Offset) -> None:
-        """Note in the state file that the log will be truncated to `end_offset`."""
+        """Note in the mark and the state file that the log will be truncated to `end_offset`."""
+        self.deletions += 1
         self._synced_offset = min(self._synced_offset, end_offset)
+        self.mark.write_durably(self._current_mark())
         if self._promised_offset > end_offset:
             self._write_state()
 
@@ -378,6 +406,7 @@ class Journal:
             self._drop_segment(self._segments.pop(0))
             removed += 1
         if removed:
+            self.deletions += 1
             # The last deleted entry stays as the virtual one.
             start_offset = self._segments[0].base_offset
             first = bisect_left(self._base_offsets, start_offset)
@@ -416,25 +445,68 @@ class Journal:
         for segment in self._segments:
             segment.file.close()
         self._segments.clear()
+        self.mark.close()
+        self.is_closed = True
+
+    # --- repairing ----------------------------------------------------------------------------------------------------
+
+    @property
+    def segments(self) -> Sequence[Segment]:
+        return self._segments
+
+    def written_batches(self, segment: Segment, *, position: int) -> Iterator[memoryview]:
+        """Yield the batches that a segment must have from a position on. Nothing may be deleted meanwhile."""
+        first = bisect_left(self._base_offsets, segment.base_offset)
+        end = len(self._positions)
+        for later in self._segments:
+            if later.base_offset > segment.base_offset:
+                end = min(end, bisect_left(self._base_offsets, later.base_offset))
+        for number in range(bisect_left(self._positions, position, first, end), end):
+            command, _, _ = self._entries[number]
+            if command:
+                yield memoryview(command)[1:]
+
+    def replace_segment(self, segment: Segment, draft_path: str) -> None:
+        """Put a copy in the place of a segment. It is completed first, if entries were written since. Raises StorageError."""
+        with contextlib.closing(self._files.open(draft_path)) as draft:
+            size_bytes = draft.size()
+            if size_bytes < segment.size_bytes:
+                draft.write_at(size_bytes, list(self.written_batches(segment, position=size_bytes)))
+                draft.sync()
+        segment.file.close()
+        try:
+            self._files.rename(draft_path, segment.path)
+            self._files.sync_directory(self._directory)
+        finally:
+            segment.file = self._files.open(segment.path)
+
+    def replace_mark(self) -> None:
+        """Write the file of the mark anew. Raises StorageError."""
+        self.mark.replace(self._current_mark())
 
     # --- recovery -----------------------------------------------------------------------------------------------------
 
     def open(self, snapshot: Snapshot | None, voters: VoterSet | None = None, *, reconciled: bool = True) -> Generator[None]:
         """Read the files in slices, remove an incomplete end, and make the log consistent with the snapshot, which has `voters`.
 
-        Raises StorageError for damage that a crash can't cause. `reconciled=False` deletes a log that does not begin at the
-        snapshot, as pysyncobj would.
+        Raises StorageError for damage that a crash can't cause, unless repair/healing.py has removed it before.
+        `reconciled=False` deletes a log that does not begin at the snapshot, as pysyncobj would.
         """
         self._files.make_directory(self._directory)
-        has_state = self._read_state()
+        state = self._read_state()
         anchor = snapshot or ORIGIN
         if anchor.id.epoch > self._term:  # The snapshot is that of a recovery.
             self.set_term(anchor.id.epoch, None)
         self.voters.restart(anchor.index, voters)
         stored, size_bytes = yield from self._read_segments()
-        self._check_complete(stored, anchor, has_state=has_state)
+        self._check_complete(stored, anchor, has_state=state is not None)
         if self._segments:
             self._secure_tail(self._segments[-1], size_bytes, stored)
+        self._synced_offset = max(self.end_offset, anchor.id.end_offset)
+        if state is not None and not (state.has_checksum and self._files.exists(self.mark.path)):
+            # Kafka and earlier releases leave the mark outdated. The checksum makes it count again.
+            self.replace_mark()
+            self._state_dirty = True
         if not stored:
             self.reset(anchor, voters)
             return
@@ -450,19 +522,12 @@ class Journal:
 
     def _check_complete(self, stored: list[_Stored], anchor: Snapshot, *, has_state: bool) -> None:
         """Raise StorageError if synced entries are missing. The voter may have acknowledged them, so it must not take part."""
-        # An old copy of the directory would lack votes and entries, too. Without the directory, the node knows that it has lost them.
-        remedy = (
-            "delete the directory, and the node copies it from the other controllers"
-            if len(self.voters.in_force.members) > 1
-            else "restore the directory"
-        )
         if stored and not has_state:
-            raise StorageError(f"{self._directory}/{STATE_FILE} is missing, and with it this node's votes; {remedy}")
+            raise StorageError(f"{self._directory}/{STATE_FILE} is missing, and with it this node's votes")
         end_offset = max(self.end_offset, anchor.id.end_offset)
         if end_offset < self._promised_offset:
             raise StorageError(
-                f"{self._directory} is damaged: it can be read up to offset {end_offset}, but had entries up to offset "
-                f"{self._promised_offset}; {remedy}"
+                f"{self._directory} is damaged: it can be read up to offset {end_offset}, but had entries up to offset {self._promised_offset}"
             )
 
     def _count_below(self, stored: list[_Stored], anchor: Snapshot) -> int | None:
@@ -497,24 +562,23 @@ class Journal:
         self.synced_index = self.last_index
         self._synced_offset = self.end_offset
 
-    def _read_state(self) -> bool:
-        """Read the state file. Return False if there is none. Raises StorageError if it is damaged."""
+    def _read_state(self) -> StoredState | None:
+        """Read the state file, if there is one. Raises StorageError if it is damaged."""
         path = f"{self._directory}/{STATE_FILE}"
         if not self._files.exists(path):
-            return False
+            return None
+        self.state_content = self._files.read(path)
         try:
-            state = json.loads(self._files.read(path))
-            term, voted_for = int(state["leaderEpoch"]), int(state["votedId"])
-            if voted_for == NO_NODE:
-                voted_for = int(state["leaderId"])  # Kafka stores the leader of the term. This node must not vote for another one in it.
-            self._has_won = state.get("leaderId") == self._node_id
-            self._promised_offset = int(state.get("appliedOffset", 0))
-            self._voters_end_offset = int(state.get("votersOffset", 0))
-        except (ValueError, KeyError, TypeError, AttributeError) as error:
-            raise StorageError(f"{path} is damaged: {error!r}") from None
-        self._term = max(term, 0)
-        self._voted_for = None if voted_for == NO_NODE else voted_for
-        return True
+            state = StoredState.parse(self.state_content)
+        except ValueError as error:
+            raise StorageError(f"{path} is damaged: {error}") from None
+        self._term = self._stored_term = state.term
+        self._voted_for = state.voted_for
+        self._has_stored_vote = state.voted_for not in (None, self._node_id)
+        self._has_won = state.leader_id == self._node_id
+        self._promised_offset = state.synced_offset
+        self._voters_end_offset = state.voters_end_offset
+        return state
 
     def _read_segments(self) -> Generator[None, None, tuple[list[_Stored], int]]:
         """Open the segments. Return all batches up to the first damaged one, and the size of the last file."""

@@ -6,6 +6,7 @@ SnapshotFooter record. The header has Raft's index of the last entry in a tagged
 
 from __future__ import annotations
 
+import logging
 import re
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from itertools import islice
@@ -13,9 +14,9 @@ from typing import Final, NamedTuple
 
 from msgspec import Struct
 
-from raftlog.environment import File, Files
+from raftlog.environment import Files
 from raftlog.errors import ApiError, PositionOutOfRange, SnapshotNotFound, StorageError
-from raftlog.ids import LeaderEpoch
+from raftlog.ids import LeaderEpoch, Offset
 from raftlog.protocol.batches import Record, decode_batch, encode_batch, iterate_batches, verify
 from raftlog.protocol.control_records import (
     ControlType,
@@ -26,8 +27,11 @@ from raftlog.protocol.control_records import (
     encode_control_records,
     encode_snapshot_header,
 )
+from raftlog.quorum.disk.snapshot_checks import check_snapshot
 from raftlog.quorum.states import SnapshotId
 from raftlog.quorum.voter_set import VoterSet, control_records, voters_of
+from raftlog.slices import at_once
+from raftlog.storage.file_damage import MISSING, DamagedFile, read_content
 
 BOOTSTRAP_FILE: Final = "bootstrap.checkpoint"
 BATCH_RECORDS_MAX: Final = 500  # Records of one batch in a snapshot.
@@ -37,6 +41,8 @@ PART_SUFFIX: Final = ".checkpoint.part"  # An incomplete snapshot.
 SNAPSHOTS_KEPT: Final = 2  # The latest, and the previous one for brokers that are still fetching it.
 
 _NAME: Final = re.compile(r"(\d{20})-(\d{10})\.checkpoint")
+
+_log = logging.getLogger(__name__)
 
 
 class Snapshot(Struct, frozen=True):
@@ -54,9 +60,10 @@ def encode_snapshot(
     last_contained_ms: int,
     now_ms: int,
     voters: VoterSet | None = None,
+    end_offset: Offset | None = None,
 ) -> Iterator[bytes]:
     """Yield the batches of a snapshot file. `last_contained_ms` is the time of the last entry. `voters` are in the file from `kraft.version` 1 on."""
-    header = encode_snapshot_header(SnapshotHeader(last_contained_ms=last_contained_ms, raft_index=index))
+    header = encode_snapshot_header(SnapshotHeader(last_contained_ms=last_contained_ms, raft_index=index, end_offset=end_offset))
     first = [(ControlType.SNAPSHOT_HEADER, header), *(control_records(voters) if voters is not None and voters.kraft_version else ())]
     yield encode_control_records(first, base_offset=0, epoch=epoch, timestamp_ms=now_ms)
     offset = len(first)
@@ -131,11 +138,12 @@ class SnapshotFile(NamedTuple):
 
 def latest_snapshot_file(files: Files, directory: str) -> SnapshotFile | None:
     """Return the latest complete snapshot in a directory, which may be Kafka's."""
-    ids = _ids_in(files, directory)
+    ids = snapshot_ids(files, directory)
     return SnapshotFile(ids[-1], f"{directory}/{ids[-1]}{SUFFIX}") if ids else None
 
 
-def _ids_in(files: Files, directory: str) -> list[SnapshotId]:
+def snapshot_ids(files: Files, directory: str) -> list[SnapshotId]:
+    """Return the complete snapshots in a directory, the oldest first."""
     found = (_NAME.fullmatch(name) for name in files.list(directory))
     return sorted(SnapshotId(int(match[1]), int(match[2])) for match in found if match)
 
@@ -147,11 +155,18 @@ class SnapshotStore:
         self._files = files
         self._directory = directory
         self._latest: Snapshot | None = None
-        self._open: tuple[SnapshotId, File] | None = None  # The file last read from.
+        self._served: dict[SnapshotId, bytes] = {}  # Checked contents. Other nodes get only these.
+        self._damaged: set[SnapshotId] = set()
+        self.unreported: list[DamagedFile] = []  # Damage that was found since the last scrub.
 
     @property
     def latest(self) -> Snapshot | None:
         return self._latest
+
+    @property
+    def is_latest_damaged(self) -> bool:
+        """True if a new snapshot is needed, because the latest one is damaged."""
+        return self._latest is not None and self._latest.id in self._damaged
 
     def open(self) -> SnapshotContent | None:
         """Return the content of the latest snapshot, or None if there is none. Removes incomplete snapshots.
@@ -164,7 +179,7 @@ class SnapshotStore:
         ids = self._ids()
         if not ids:
             return None
-        path = self._path(ids[-1])
+        path = self.path_of(ids[-1])
         content = decode_snapshot(self._files.read(path), path=path)
         if content.raft_index is None:
             raise StorageError(f"snapshot {path} has no Raft index: it was copied into the directory of a running node")
@@ -178,43 +193,63 @@ class SnapshotStore:
     def adopt(self, snapshot: Snapshot, *, in_use: Collection[SnapshotId] = ()) -> None:
         """Use a finished snapshot as the latest one, and delete old ones that are neither `in_use` nor held."""
         self._latest = snapshot
-        for old in self._ids()[:-SNAPSHOTS_KEPT]:
-            if old not in in_use:
-                self._forget(old)
-                if not self._files.is_held(self._path(old)):
-                    self._files.remove(self._path(old))
+        self._damaged.discard(snapshot.id)
+        self._served = {old: content for old, content in self._served.items() if old in in_use}
+        unused = [old for old in self._ids()[:-SNAPSHOTS_KEPT] if old not in in_use]
+        for old in (*unused, *sorted(self._damaged)):
+            self._remove(old)
+
+    def discard(self, snapshot_id: SnapshotId, reason: str) -> None:
+        """Stop using a damaged snapshot. The latest one is removed when there is a new one."""
+        if snapshot_id in self._damaged:
+            return
+        self._damaged.add(snapshot_id)
+        self._served.pop(snapshot_id, None)
+        damage = DamagedFile(self.path_of(snapshot_id), reason)
+        self.unreported.append(damage)
+        if self._latest is not None and self._latest.id == snapshot_id:
+            _log.warning("%s; writing a new snapshot", damage)
+        else:
+            _log.warning("%s; removing it, since a later snapshot is in use", damage)
+            self._remove(snapshot_id)
+
+    def _remove(self, snapshot_id: SnapshotId) -> None:
+        if not self._files.is_held(self.path_of(snapshot_id)):
+            self._files.remove(self.path_of(snapshot_id))
+            self._damaged.discard(snapshot_id)
 
     def load(self, snapshot: Snapshot) -> SnapshotContent:
-        path = self._path(snapshot.id)
+        path = self.path_of(snapshot.id)
         return decode_snapshot(self._files.read(path), path=path)
 
     def read(self, snapshot_id: SnapshotId, *, position: int, size_bytes_max: int) -> tuple[bytes, int]:
-        """Return a part of a snapshot, and the size of the whole. Raises SnapshotNotFound, PositionOutOfRange."""
-        if self._open is None or self._open[0] != snapshot_id:
-            path = self._path(snapshot_id)
-            if not self._files.exists(path):
-                raise SnapshotNotFound(f"no snapshot {snapshot_id}")
-            self.close()
-            self._open = (snapshot_id, self._files.open(path))
-        file = self._open[1]
-        size_bytes = file.size()
-        if not 0 <= position < size_bytes:
-            raise PositionOutOfRange(f"snapshot {snapshot_id} has {size_bytes} bytes, and no position {position}")
-        return file.read_at(position, size_bytes_max), size_bytes
+        """Return a part of a snapshot, and the size of the whole. Raises SnapshotNotFound, also if it is damaged; PositionOutOfRange."""
+        if snapshot_id not in self._served:
+            self._served[snapshot_id] = self._read_checked(snapshot_id)
+        content = self._served[snapshot_id]
+        if not 0 <= position < len(content):
+            raise PositionOutOfRange(f"snapshot {snapshot_id} has {len(content)} bytes, and no position {position}")
+        return content[position : position + size_bytes_max], len(content)
+
+    def _read_checked(self, snapshot_id: SnapshotId) -> bytes:
+        """Raises SnapshotNotFound."""
+        if snapshot_id not in self._damaged:
+            found = read_content(self._files, self.path_of(snapshot_id))
+            problem = at_once(check_snapshot(found, snapshot_id)).problem
+            if problem is None:
+                return found.data
+            is_latest = self._latest is not None and self._latest.id == snapshot_id
+            if problem != MISSING or is_latest:
+                self.discard(snapshot_id, problem)
+        raise SnapshotNotFound(f"no snapshot {snapshot_id}")
 
     def close(self) -> None:
-        if self._open is not None:
-            self._open[1].close()
-            self._open = None
-
-    def _forget(self, snapshot_id: SnapshotId) -> None:
-        if self._open is not None and self._open[0] == snapshot_id:
-            self.close()
+        self._served.clear()
 
     def _ids(self) -> list[SnapshotId]:
-        return _ids_in(self._files, self._directory)
+        return snapshot_ids(self._files, self._directory)
 
-    def _path(self, snapshot_id: SnapshotId) -> str:
+    def path_of(self, snapshot_id: SnapshotId) -> str:
         return f"{self._directory}/{snapshot_id}{SUFFIX}"
 
 
@@ -253,6 +288,10 @@ class SnapshotWriter:
         self._files.rename(self._part, f"{self._directory}/{self.snapshot.id}{SUFFIX}")
         if durable:
             self._files.sync_directory(self._directory)
+
+    def problem(self) -> str | None:
+        """Return what is wrong with the bytes that were written, or None if they are a snapshot."""
+        return at_once(check_snapshot(read_content(self._files, self._part), self.snapshot.id)).problem
 
     def abandon(self) -> None:
         self._file.close()

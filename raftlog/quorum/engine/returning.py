@@ -1,4 +1,4 @@
-"""Lets a voter vote again after its disk was lost.
+"""Lets a voter vote again after its disk was lost, or its log was damaged.
 
 Such a voter has forgotten its votes and the entries that it acknowledged. If it took part at once, there could be two leaders in
 one term, and committed entries could be lost. So it first only copies the log: it does not vote, and its responses do not count
@@ -23,7 +23,7 @@ An old copy of a directory is not noticed, because it has the same id: it must n
 
 from __future__ import annotations
 
-from raftlog.ids import NodeId
+from raftlog.ids import NO_NODE, NodeId
 from raftlog.quorum.engine.raft_state import RaftState
 from raftlog.quorum.messages import Message
 
@@ -54,12 +54,12 @@ class Returning:
         state, journal = self._state, self._state.journal
         if not self.is_under_way or not state.guards.return_confirmed:
             return self.is_under_way
-        if state.term != self._term or self._matched_index < self._needed_index:
-            return False
+        if state.term != self._term or not 0 < self._needed_index <= self._matched_index:
+            return False  # The voters in a part of the log may be outdated: it may even name only this node.
         if state.is_voter:
             return self._confirmed >= state.other_voters
         has_committed = journal.has_committed_voters and journal.term_at(state.commit_index) == state.term
-        return has_committed and self._needed_index > 0 and journal.voters.in_force.is_majority(self._confirmed)
+        return has_committed and journal.voters.in_force.is_majority(self._confirmed)
 
     @property
     def is_counted(self) -> bool:
@@ -91,7 +91,8 @@ class Returning:
             self._term, self._needed_index = state.term, 0
             self._confirmed.clear()
         self._matched_index = answer["next_node_idx"] - 1
-        for voter in sorted(state.other_voters - self._confirmed):
+        leader = {state.leader_id} - {NO_NODE, state.node_id}
+        for voter in sorted((state.other_voters | leader) - self._confirmed):
             state.send(voter, {"type": "confirm", "term": state.term})
 
     def confirm(self, peer: NodeId, message: Message) -> None:

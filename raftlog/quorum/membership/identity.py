@@ -13,18 +13,56 @@ import json
 import logging
 import random
 import uuid
-from collections.abc import Iterable
-from typing import Final
+from collections.abc import Iterable, Mapping
+from typing import Final, NamedTuple
 
 from raftlog.environment import Files
 from raftlog.errors import StorageError
 from raftlog.ids import NO_UUID, NodeId
 from raftlog.quorum.voter_set import VoterSet
+from raftlog.storage.json_checksums import verified, with_checksum
 
 FILE: Final = "raftlog-voters.json"
 REPLACED_MAX: Final = 64  # The newest ones are kept.
 
 _log = logging.getLogger("raftlog.quorum.identity")  # Operators set its level by this name.
+
+
+class StoredIdentity(NamedTuple):
+    """The content of FILE. See VoterIdentity for the fields."""
+
+    own: uuid.UUID
+    has_lost_log: bool = False
+    has_returned: bool = False
+    known: Mapping[NodeId, uuid.UUID] = {}
+    replaced: tuple[uuid.UUID, ...] = ()
+
+    def encode(self) -> bytes:
+        content = {
+            "version": 1,
+            "log_id": str(self.own),
+            "has_lost_log": self.has_lost_log,
+            "has_returned": self.has_returned,
+            "voters": {str(node_id): str(log_id) for node_id, log_id in self.known.items()},
+            "replaced": list(map(str, self.replaced)),
+        }
+        return with_checksum(json.dumps(content).encode())
+
+    @staticmethod
+    def parse(content: bytes) -> StoredIdentity:
+        """Raises ValueError. Its text has no bytes of the file."""
+        content = verified(content)
+        try:
+            fields = json.loads(content)
+            return StoredIdentity(
+                own=uuid.UUID(fields["log_id"]),
+                has_lost_log=bool(fields.get("has_lost_log")),
+                has_returned=bool(fields.get("has_returned")),
+                known={int(node_id): uuid.UUID(text) for node_id, text in fields["voters"].items()},
+                replaced=tuple(map(uuid.UUID, fields.get("replaced", ()))),
+            )
+        except (ValueError, KeyError, TypeError, AttributeError):
+            raise ValueError("a field is missing or is no id") from None
 
 
 class VoterIdentity:
@@ -35,6 +73,7 @@ class VoterIdentity:
         self._path = f"{directory}/{FILE}"
         self._known: dict[NodeId, uuid.UUID] = {}
         self.replaced: tuple[uuid.UUID, ...] = ()  # Earlier ids of other voters.
+        self.content: bytes | None = None  # The file, as last read or written.
         self.own = NO_UUID
         self.has_lost_log = False
         self.has_returned = False  # It had lost its log, and votes again. Others may know only its earlier id.
@@ -45,15 +84,18 @@ class VoterIdentity:
             self.own = uuid.UUID(int=chance.getrandbits(128))
             self._save()
             return
+        self.content = self._files.read(self._path)
         try:
-            content = json.loads(self._files.read(self._path))
-            self.own = uuid.UUID(content["log_id"])
-            self.has_lost_log = bool(content.get("has_lost_log"))
-            self.has_returned = bool(content.get("has_returned"))
-            self._known = {int(node_id): uuid.UUID(text) for node_id, text in content["voters"].items()}
-            self.replaced = tuple(map(uuid.UUID, content.get("replaced", ())))
-        except (ValueError, KeyError, TypeError, AttributeError) as error:
-            raise StorageError(f"{self._path} is damaged: {error!r}") from None
+            stored = StoredIdentity.parse(self.content)
+        except ValueError as error:
+            raise StorageError(f"{self._path} is damaged: {error}") from None
+        self.own = stored.own
+        self.has_lost_log = stored.has_lost_log
+        self.has_returned = stored.has_returned
+        self._known = dict(stored.known)
+        self.replaced = stored.replaced
+        if self.content != stored.encode():  # An earlier release has written it, without a checksum.
+            self._save()
 
     def known(self, node_id: NodeId) -> uuid.UUID:
         """Return the directory id of another voter, the zero UUID if it has not connected yet."""
@@ -118,7 +160,7 @@ class VoterIdentity:
         has_returned = self.has_returned if has_returned is None else has_returned
         known = self._known if known is None else known
         replaced = self.replaced if replaced is None else replaced
-        voters = {str(node_id): str(log_id) for node_id, log_id in known.items()}
-        content = {"version": 1, "log_id": str(self.own), "has_lost_log": has_lost_log, "has_returned": has_returned, "voters": voters}
-        self._files.replace(self._path, json.dumps(content | {"replaced": list(map(str, replaced))}).encode())
+        content = StoredIdentity(self.own, has_lost_log, has_returned, known, replaced).encode()
+        self._files.replace(self._path, content)
+        self.content = content
         self.has_lost_log, self.has_returned, self._known, self.replaced = has_lost_log, has_returned, known, replaced

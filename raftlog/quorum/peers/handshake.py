@@ -111,7 +111,8 @@ class Handshake:
         voters = self._voters()
         if peer == self._node_id:
             raise VoterRefused(f"there are two nodes with the id {peer}")
-        if voters.members and not voters.kraft_version and peer not in voters.ids:
+        # The lost log may have had other voters than the settings.
+        if voters.members and not voters.kraft_version and peer not in voters.ids and not self._identity.has_lost_log:
             raise VoterRefused(f"node {peer} is not one of the voters {sorted(voters.ids)}. To add it, raise kraft.version to 1 first")
         return Hello(peer, generation)
 

@@ -10,6 +10,8 @@ from typing import Final
 
 from raftlog.environment import Files
 from raftlog.ids import NodeId, Offset
+from raftlog.quorum.repair import kept_files
+from raftlog.storage.file_damage import read_content
 
 LINEAGE_OFFSETS: Final = 10**10  # Enough for 100 records a second, for three years. Clusters write far fewer.
 LINEAGES: Final = 100  # Per generation.
@@ -44,6 +46,11 @@ def keep_copy(files: Files, directory: str, end_offset: Offset) -> str:
 
 
 def copy_files(files: Files, source: str, target: str) -> None:
-    for name in files.list(source):
-        if not name.startswith(COPY_PREFIX):
-            files.replace(f"{target}/{name}", files.read(f"{source}/{name}"))
+    """Copy the files of a log. Blocks that the disk can't read become zeros."""
+    for name in file_names(files, source):
+        files.replace(f"{target}/{name}", read_content(files, f"{source}/{name}").data)
+
+
+def file_names(files: Files, directory: str) -> list[str]:
+    """Return the names in the directory of a log, without the folders that keep former files."""
+    return [name for name in files.list(directory) if not name.startswith((COPY_PREFIX, kept_files.PREFIX))]

@@ -20,6 +20,7 @@ from raftlog.quorum.membership.members import Members
 from raftlog.quorum.repair.lineage import generation_of, lineage_of
 from raftlog.quorum.states import Standing
 from raftlog.quorum.voter_set import Address, Member, addresses_of_settings
+from raftlog.storage.json_checksums import verified, with_checksum
 from raftlog.text.shell import shell_command
 
 FILE: Final = "raftlog-recovery.json"
@@ -42,12 +43,24 @@ class Recovery(Struct, frozen=True, kw_only=True):
         """Raises StorageError."""
         path = f"{directory}/{FILE}"
         try:
-            return msgspec.json.decode(files.read(path), type=Recovery) if files.exists(path) else None
-        except msgspec.DecodeError as error:
-            raise StorageError(f"{path} is damaged ({error}); delete it") from None
+            return Recovery.parse(files.read(path)) if files.exists(path) else None
+        except ValueError as error:
+            raise StorageError(f"{path} is damaged: {error}. The node writes it again at its next start") from None
+
+    @staticmethod
+    def parse(content: bytes) -> Recovery:
+        """Raises ValueError. Its text has no bytes of the file."""
+        content = verified(content)
+        try:
+            return msgspec.json.decode(content, type=Recovery)
+        except msgspec.DecodeError:
+            raise ValueError("a field is missing or has the wrong type") from None
+
+    def encode(self) -> bytes:
+        return with_checksum(msgspec.json.encode(self))
 
     def write(self, files: Files, directory: str) -> None:
-        files.replace(f"{directory}/{FILE}", msgspec.json.encode(self))
+        files.replace(f"{directory}/{FILE}", self.encode())
 
     def is_unused(self, files: Files, directory: str) -> bool:
         """True if the recovery is complete, and the node has not led since."""
@@ -77,6 +90,7 @@ class RecoveredNode:
         self._directory = directory
         self._members = members
         self._recovery: Recovery | None = None
+        self.content: bytes | None = None  # The file, as last read or written.
 
     async def open(self, settings: Settings, ask: Callable[[Address], Awaitable[Standing]], *, end_offset: Offset) -> bool:
         """Return True if this node was recovered and has not led yet.
@@ -84,6 +98,8 @@ class RecoveredNode:
         Raises RecoveryRefused if another controller then has a leader, or was recovered as well. The cluster would be split.
         """
         recovery = Recovery.read(self._files, self._directory)
+        if recovery is not None:
+            self.content = self._files.read(f"{self._directory}/{FILE}")
         if recovery is None or lineage_of(recovery.start_offset) != lineage_of(end_offset):
             return False
         self._recovery, self._members.awaited = recovery, recovery.awaited
@@ -109,3 +125,4 @@ class RecoveredNode:
         if awaited != recovery.awaited:
             replace(recovery, awaited=awaited).write(self._files, self._directory)
             self._recovery, self._members.awaited = replace(recovery, awaited=awaited), awaited
+            self.content = self._recovery.encode()

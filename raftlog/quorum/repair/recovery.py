@@ -9,89 +9,30 @@ The recovery takes effect in one step, when its snapshot gets its name. Before t
 
 from __future__ import annotations
 
-import json
 from collections.abc import Collection, Iterator
 from typing import Final
 
-from msgspec import Struct
 from msgspec.structs import replace
 
 from raftlog.core.controller.recovery import EPOCHS_SKIPPED
 from raftlog.core.metadata import records as r
 from raftlog.core.metadata.image import MetadataImage
-from raftlog.core.metadata.replay import apply_batch
 from raftlog.environment import Files
-from raftlog.errors import RaftlogError, StorageError
+from raftlog.errors import StorageError
 from raftlog.ids import NO_BROKER_EPOCH, NO_NODE, NodeId
-from raftlog.protocol.batches import decode_batch
-from raftlog.quorum.disk.adoption import StoredBatch, read_log
-from raftlog.quorum.disk.journal import FIRST_INDEX, STATE_FILE, log_names
-from raftlog.quorum.disk.snapshots import Snapshot, SnapshotWriter, decode_snapshot, encode_snapshot, latest_snapshot_file
+from raftlog.quorum.disk.journal import FIRST_INDEX, log_names
+from raftlog.quorum.disk.snapshots import SUFFIX, Snapshot, SnapshotWriter, encode_snapshot, latest_snapshot_file, snapshot_ids
+from raftlog.quorum.disk.state_file import STATE_FILE
+from raftlog.quorum.disk.sync_mark import MARK_FILE
 from raftlog.quorum.membership import identity, missing
 from raftlog.quorum.repair import recovered
 from raftlog.quorum.repair.lineage import copy_files, copy_path, keep_copy, next_lineage_offset
 from raftlog.quorum.repair.recovered import Recovery
+from raftlog.quorum.repair.stored_log import StoredLog
 from raftlog.quorum.states import SnapshotId
-from raftlog.quorum.voter_set import KRAFT_VERSION_MAX, Member, VoterSet, voters_in
+from raftlog.quorum.voter_set import KRAFT_VERSION_MAX, Member, VoterSet
 
 PRODUCER_IDS_SKIPPED: Final = 1_000_000_000
-
-
-class StoredLog(Struct, frozen=True, kw_only=True):
-    """A metadata log, read to its end. Like a new leader, this includes the entries that are not known to be committed."""
-
-    image: MetadataImage = MetadataImage()
-    voters: VoterSet | None = None  # None with `kraft.version` 0.
-    term: int = 0
-    newest_ms: int = 0  # When the last change was made, 0 if that is not known.
-    may_vote: bool = False  # False if the node has lost entries or votes.
-    problem: str | None = None  # Why the rest can't be read.
-
-
-def read_stored_log(files: Files, directory: str) -> StoredLog:
-    """Read a metadata log as far as it is whole. Nothing is changed."""
-    log = StoredLog()
-    try:
-        snapshot = latest_snapshot_file(files, directory)
-        if snapshot is not None:
-            content = decode_snapshot(files.read(snapshot.path), path=snapshot.path)
-            image, _ = apply_batch(log.image, map(r.decode, content.records), offset=snapshot.id.end_offset, epoch=snapshot.id.epoch)
-            log = StoredLog(image=image, voters=content.voters)
-        for header, batch in _batches(files, directory):
-            if header.base_offset > log.image.offset:
-                raise StorageError(f"the entries from offset {log.image.offset} to {header.base_offset} are missing")
-            if header.base_offset == log.image.offset and header.leader_epoch >= log.image.epoch:
-                records = () if header.is_control else (r.decode(record.value or b"") for record in decode_batch(batch))
-                image, _ = apply_batch(log.image, records, offset=header.end_offset, epoch=header.leader_epoch)
-                voters = voters_in(batch) if header.is_control else None
-                log = replace(log, image=image, voters=voters or log.voters, newest_ms=header.max_timestamp_ms)
-        state, own = (_read_json(files, f"{directory}/{name}") for name in (STATE_FILE, identity.FILE))
-        log = replace(log, term=state.get("leaderEpoch", 0))
-        if log.image.offset < state.get("appliedOffset", 0):
-            raise StorageError(f"it can be read up to offset {log.image.offset}, but had entries up to offset {state['appliedOffset']}")
-        return replace(log, may_vote=log.image.offset > 0 and bool(state) and not own.get("has_lost_log"))
-    except RaftlogError as error:
-        return replace(log, problem=str(error))
-
-
-def _batches(files: Files, directory: str) -> list[StoredBatch]:
-    reading = read_log(files, directory)
-    try:
-        while True:
-            next(reading)
-    except StopIteration as end:
-        batches: list[StoredBatch] | None = end.value
-    if batches is None:
-        raise StorageError("a segment is damaged")
-    return batches
-
-
-def _read_json(files: Files, path: str) -> dict[str, int]:
-    """Return the numbers in a file, none if it is missing. Raises StorageError."""
-    try:
-        return {name: value for name, value in json.loads(files.read(path)).items() if isinstance(value, int)} if files.exists(path) else {}
-    except (ValueError, AttributeError) as error:
-        raise StorageError(f"{path} is damaged: {error}") from None
 
 
 def write_recovered_log(files: Files, directory: str, log: StoredLog, *, own: Member, former: VoterSet, lost: Collection[NodeId], now_ms: int) -> str:
@@ -117,7 +58,8 @@ def write_recovered_log(files: Files, directory: str, log: StoredLog, *, own: Me
 
 def remove_former_log(files: Files, directory: str) -> None:
     """Remove what a complete recovery has replaced. The node could not start with it if it is damaged."""
-    for name in (*reversed(log_names(files, directory)), STATE_FILE, identity.FILE):
+    snapshots = [f"{snapshot_id}{SUFFIX}" for snapshot_id in snapshot_ids(files, directory)[:-1]]
+    for name in (*reversed(log_names(files, directory)), *snapshots, MARK_FILE, STATE_FILE, identity.FILE):
         files.remove(f"{directory}/{name}")
         files.sync_directory(directory)
 
@@ -128,6 +70,7 @@ def undo_recovery(files: Files, directory: str, recovery: Recovery) -> None:
     assert snapshot is not None
     if not files.list(kept):
         raise StorageError(f"the copy of the former metadata log is missing: {kept}")
+    files.remove(f"{directory}/{MARK_FILE}")  # A start that was refused has written it.
     copy_files(files, kept, directory)
     files.remove(snapshot.path)
     files.sync_directory(directory)

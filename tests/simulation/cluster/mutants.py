@@ -40,7 +40,8 @@ from raftlog.errors import OffsetOutOfRange, OutOfOrderSequenceNumber
 from raftlog.ids import NO_NODE
 from raftlog.protocol.batches import BatchHeader
 from raftlog.quorum.applying import Applier
-from raftlog.quorum.disk.journal import STATE_FILE, Journal
+from raftlog.quorum.disk.journal import Journal
+from raftlog.quorum.disk.state_file import STATE_FILE
 from raftlog.quorum.engine.guards import Guards
 from raftlog.quorum.states import CommittedBatch
 from raftlog.quorum.voter import Voter

@@ -142,8 +142,19 @@ class Checker:
         if raft.term < node.term or high_watermark < node.high_watermark:
             raise InvariantViolated(f"node {node.node_id}: term {node.term} -> {raft.term}, commit {node.high_watermark} -> {high_watermark}")
         node.term, node.high_watermark = raft.term, high_watermark
+        if voter._transfers._refused is not None:
+            raise InvariantViolated(f"node {node.node_id} was sent a damaged snapshot")
         if raft.commit_index > voter.journal.last_index:
             raise InvariantViolated(f"node {node.node_id} commits entry {raft.commit_index}, beyond its log")
+
+    def reopened(self, node: Any, voter: Any) -> None:
+        """Check that a node still has what it had on disk, unless it knows that it has lost its log."""
+        if node.journal is None or node.is_returning:
+            return
+        synced_offset, end_offset, snapshot = node.journal._synced_offset, voter.journal.end_offset, voter.snapshots.latest
+        has_new_snapshot = snapshot is not None and node.journal.term_at(snapshot.index) != snapshot.id.epoch
+        if end_offset < synced_offset and not has_new_snapshot:
+            raise InvariantViolated(f"node {node.node_id} had entries up to offset {synced_offset}, and continues at {end_offset}")
 
     def restarted(self, node: Any) -> None:
         assert node.voter is not None

@@ -163,7 +163,7 @@ def named(run: Callable[..., Run]) -> Callable[..., Run]:
     """Let a run say its seed if it fails. Each exception of the tested code is a failure."""
 
     def run_seed(seed: int, **given: Any) -> Run:
-        loggers = [logging.getLogger(name) for name in ("raftlog.quorum", "pysyncobj")]
+        loggers = [logging.getLogger(name) for name in ("raftlog.quorum", "raftlog.storage", "pysyncobj")]
         levels = [logger.level for logger in loggers]
         for logger in loggers:
             logger.setLevel(logging.CRITICAL + 1)  # Truncations and damaged log ends are normal here.

@@ -11,15 +11,21 @@ from unittest import mock
 
 from changing_voters import run_growing_and_shrinking, run_isolated_leader, run_removed_leader
 from checker import InvariantViolated
+from damaged_voters import run_damaged_snapshot, run_damaged_voters
 from histories import History, run_history, run_replaced_leader, run_slow_link
 
 from raftlog.ids import NO_NODE
+from raftlog.quorum.disk import log_checks
 from raftlog.quorum.disk.journal import Journal
+from raftlog.quorum.disk.snapshots import SnapshotStore
+from raftlog.quorum.disk.sync_mark import MarkFile
 from raftlog.quorum.engine.guards import Guards
 from raftlog.quorum.engine.raft_state import RaftState
-from raftlog.quorum.membership.identity import VoterIdentity
+from raftlog.quorum.membership.identity import StoredIdentity, VoterIdentity
 from raftlog.quorum.membership.voter_changes import VoterChanges
 from raftlog.quorum.peers.handshake import Handshake
+from raftlog.quorum.repair import survey
+from raftlog.quorum.repair.healing import Healing
 from raftlog.quorum.snapshot_transfers import SnapshotTransfers
 from raftlog.quorum.voter import Voter
 
@@ -115,6 +121,58 @@ def new_voter_counts_early() -> Iterator[None]:
         yield
 
 
+def damage_taken_for_a_torn_write() -> Any:
+    """A start does not compare the log with the sync mark."""
+    right = survey.Survey._read_vote
+
+    def wrong(self: survey.Survey) -> None:
+        right(self)
+        self.synced_offset = 0 if self.state is None else self.state.synced_offset
+
+    return mock.patch.object(survey.Survey, "_read_vote", wrong)
+
+
+def mark_not_lowered() -> Any:
+    """The log is truncated before the sync mark is lowered on disk."""
+    return mock.patch.object(MarkFile, "write_durably", lambda self, mark: None)
+
+
+def damaged_voter_votes() -> Any:
+    """A voter sets its log aside, and continues as if it had lost nothing."""
+
+    def wrong(self: Healing, former: StoredIdentity | None) -> None:
+        if former is not None:
+            own = former._replace(own=self._new_log_id(), has_returned=True)
+            self._files.replace(f"{self._directory}/raftlog-voters.json", own.encode())
+
+    return mock.patch.object(Healing, "_note_loss", wrong)
+
+
+def epochs_unchecked() -> Any:
+    """Only what the CRC covers is checked, and the offsets."""
+    return mock.patch.object(log_checks, "_drop_wrong_epochs", lambda *arguments, **named: None)
+
+
+def checksums_ignored() -> Any:
+    """A small file only needs to be valid JSON."""
+    return mock.patch.object(survey, "verified", lambda content: content)
+
+
+def older_vote_trusted() -> Any:
+    """The state file is not compared with the sync mark and the log."""
+    right = survey.Survey._judge_vote
+    return mock.patch.object(survey.Survey, "_judge_vote", lambda self: right(self) if self.state is None else None)
+
+
+def snapshot_sent_unchecked() -> Any:
+    """A leader sends what its file has."""
+    return mock.patch.object(SnapshotStore, "_read_checked", lambda self, snapshot_id: self._files.read(self.path_of(snapshot_id)))
+
+
+def scrub_repairs_no_segment() -> Any:
+    return mock.patch.object(Journal, "replace_segment", lambda self, segment, draft_path: None)
+
+
 @dataclass(frozen=True)
 class Planted:
     """A planted bug, and the kind of run that notices it."""
@@ -130,13 +188,21 @@ PLANTED: Final[dict[str, Planted]] = {
     "bulk_paced": Planted(guards=Guards(bulk_paced=False), run=run_slow_link, first_seed=10),
     # Without delayed heartbeats, a voter has no reason to start an election.
     "pre_vote": Planted(guards=Guards(pre_vote=False, bulk_paced=False), run=run_slow_link),
-    "snapshot_commit_clamped": Planted(guards=Guards(snapshot_commit_clamped=False), first_seed=90),
+    "snapshot_commit_clamped": Planted(guards=Guards(snapshot_commit_clamped=False), first_seed=190),
     "commands_checked": Planted(guards=Guards(commands_checked=False), first_seed=95),
     "reconciled_first": Planted(guards=Guards(reconciled_first=False), first_seed=19),
     "return_confirmed": Planted(guards=Guards(return_confirmed=False), first_seed=18),
     "transfers_kept": Planted(transfers_kept, run=run_replaced_leader, first_seed=24),
-    "loss_noted_in_memory_first": Planted(loss_noted_in_memory_first),
+    "loss_noted_in_memory_first": Planted(loss_noted_in_memory_first, first_seed=915),
     "page_cache_trusted": Planted(page_cache_trusted),
+    "damage_taken_for_a_torn_write": Planted(damage_taken_for_a_torn_write, run=run_damaged_voters),
+    "mark_not_lowered": Planted(mark_not_lowered),
+    "damaged_voter_votes": Planted(damaged_voter_votes, run=run_damaged_voters),
+    "epochs_unchecked": Planted(epochs_unchecked, run=run_damaged_voters),
+    "checksums_ignored": Planted(checksums_ignored, run=run_damaged_voters),
+    "older_vote_trusted": Planted(older_vote_trusted, run=run_damaged_voters),
+    "snapshot_sent_unchecked": Planted(snapshot_sent_unchecked, run=run_damaged_snapshot),
+    "scrub_repairs_no_segment": Planted(scrub_repairs_no_segment, run=run_damaged_voters),
     "majorities_apart": Planted(majorities_apart, run=run_isolated_leader),
     "removed_leader_stays": Planted(removed_leader_stays, run=run_removed_leader),
     "removed_leader_counts": Planted(removed_leader_counts, run=run_removed_leader),

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 from changing_voters import run_changing_voters, run_growing_and_shrinking, run_isolated_leader, run_removed_leader
+from damaged_voters import run_damaged_snapshot, run_damaged_voters
 from histories import run_history, run_replaced_leader, run_slow_link
 from mutants import hunt
 
@@ -47,6 +48,17 @@ def test_voters_change_under_faults(first: int) -> None:
     assert changed > RUNS, "too few changes to test anything"
 
 
+@pytest.mark.parametrize("first", seeds(0, 60, RUNS, short=1))
+def test_files_are_damaged_under_faults(first: int) -> None:
+    damages = sum(run_damaged_voters(seed).damages for seed in range(first, first + RUNS))
+    assert damages > RUNS, "too little damage to test anything"
+
+
+def test_a_leader_replaces_a_damaged_snapshot_instead_of_sending_it() -> None:
+    for seed in range(3):
+        run_damaged_snapshot(seed)
+
+
 def test_from_one_voter_to_five_and_back() -> None:
     for seed in range(2):
         assert run_growing_and_shrinking(seed).changed == 8
@@ -73,6 +85,14 @@ def test_leaders_that_are_removed_or_cut_off_do_not_go_on() -> None:
         "bulk_paced",
         pytest.param("transfers_kept", marks=pytest.mark.long),
         "loss_noted_in_memory_first",
+        "damage_taken_for_a_torn_write",
+        "mark_not_lowered",
+        "damaged_voter_votes",
+        "epochs_unchecked",
+        "checksums_ignored",
+        "older_vote_trusted",
+        "snapshot_sent_unchecked",
+        "scrub_repairs_no_segment",
         "majorities_apart",
         "removed_leader_stays",
         "removed_leader_counts",

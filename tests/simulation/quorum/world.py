@@ -23,6 +23,7 @@ from raftlog.quorum.engine.raft_state import Timing
 from raftlog.quorum.membership import identity
 from raftlog.quorum.messages import VERSION
 from raftlog.quorum.peers.handshake import Handshake
+from raftlog.quorum.repair.healing import Healing
 from raftlog.quorum.voter import Voter
 from raftlog.quorum.voter_set import Address, Member, VoterSet
 from raftlog.slices import at_once
@@ -50,6 +51,7 @@ class Node:
     timer: int = 0
     is_returning: bool = False  # It has lost its disk and does not vote yet.
     was_known: bool = False  # Before that, all others had met it. Otherwise it had never voted, and may be taken for new.
+    is_damaged: bool = False  # A file was damaged, and may not be repaired yet.
     is_full: bool = False  # Its disk takes no data.
     version: int = VERSION
     identity: identity.VoterIdentity | None = None
@@ -130,9 +132,11 @@ class World:
             known.returned()
             node.is_returning = False
 
+        listed = VoterSet.of(self.first_voters if node.node_id in self.first_voters else ())
+        healing = Healing(node.files, DIRECTORY, node_id=node.node_id, listed=listed, chance=self.chance, wall_ms=lambda: int(self.now_s * 1000))
         voter = Voter(
             own=member(node.node_id),
-            voters=VoterSet.of(self.first_voters if node.node_id in self.first_voters else ()),
+            voters=listed,
             files=node.files,
             directory=DIRECTORY,
             state_machine=node.replica,
@@ -148,8 +152,12 @@ class World:
         )
 
         def opened() -> None:
+            at_once(healing.run(data_directory="/data"))
             known.open(self.chance)
+            if node.identity is not None and node.identity.own != known.own:
+                self._has_new_id(node)
             at_once(voter.open())
+            self.checker.reopened(node, voter)
             if known.has_lost_log or (voter.journal.end_offset == 0 and not known.has_met(voter.journal.voters.in_force, node.node_id)):
                 voter.engine.returning.begin()
             node.identity = known
@@ -158,6 +166,7 @@ class World:
             )
             node.voter, node.journal = voter, voter.journal
             self.checker.restarted(node)
+            self.started(node)
 
         self.guarded(node, opened)
         if node.voter is not None:
@@ -165,6 +174,17 @@ class World:
             for peer in self.nodes:
                 if peer != node.node_id:
                     self.later(self.chance.uniform(0, 0.1), lambda peer=peer: self.network.connect(node.node_id, peer))
+
+    def started(self, node: Node) -> None:
+        """Called when a node has read its files."""
+
+    def _has_new_id(self, node: Node) -> None:
+        """The node has set its log aside, or has lost the file with its id."""
+        if not node.is_damaged:
+            raise InvariantViolated(f"node {node.node_id} takes a crash for damage, and gives up its log")
+        node.is_returning = node.was_known = True
+        node.identity = None
+        self.checker.wiped(node)
 
     def guarded(self, node: Node, action: Callable[[], None]) -> None:
         """Run the node's code. A power loss crashes the node, and an injected disk error ends its process."""
@@ -218,6 +238,7 @@ class World:
             self.crash(node)
             self._use_disk(node, MemoryFiles())
             node.is_returning = True
+            node.is_damaged = False
             node.identity = None
             others = [other.identity for other in self.nodes.values() if other is not node]
             node.was_known = all(other is not None and other.known(node.node_id) != NO_UUID for other in others)
@@ -226,7 +247,7 @@ class World:
 
     def may_lose(self, node: Node) -> bool:
         """True if this node may lose its disk: at most a minority may lack theirs, or one of two."""
-        return sum(other.is_returning for other in self.nodes.values()) < max((len(self.nodes) - 1) // 2, 1)
+        return sum(other.is_returning or other.is_damaged for other in self.nodes.values()) < max((len(self.nodes) - 1) // 2, 1)
 
     def is_one_of_two(self, node: Node) -> bool:
         return len(self.nodes) == 2

@@ -20,6 +20,7 @@ from raftlog.doctor.facts import Facts, Growth, Setting
 from raftlog.doctor.growth import growth_of as growth_of_offsets
 from raftlog.doctor.growth import kept_on_disk
 from raftlog.protocol.batches import Record, encode_batch
+from raftlog.quorum.membership.identity import StoredIdentity
 from raftlog.storage.checkpoints import MetaProperties, format_partition_metadata
 
 HOUR_S = 3600.0
@@ -60,7 +61,8 @@ def node(tmp_path: Path) -> Path:
         r.ConfigRecord(resource_type=r.RESOURCE_TOPIC, resource_name="orders", name="min.insync.replicas", value="2"),
     ]
     write_log(data / "__cluster_metadata-0", [r.encode(record) for record in metadata])
-    (data / "__cluster_metadata-0" / "raftlog-voters.json").write_text("{}")
+    (data / "__cluster_metadata-0" / "raftlog-voters.json").write_bytes(StoredIdentity(TOPIC).encode())
+    (data / "__cluster_metadata-0" / "quorum-state").write_text('{"leaderId": 1, "leaderEpoch": 1, "votedId": -1}')
     write_log(data / "orders-0", [b"one", b"two"])
     return tmp_path
 
@@ -98,7 +100,7 @@ def test_damaged_files_are_found(node: Path) -> None:
     content = bytearray(metadata.read_bytes())
     content[-1] ^= 1
     metadata.write_bytes(content)
-    assert texts(node)[0].startswith("the metadata log in DIR/data is damaged: 00000000000000000000.log at byte 0: ")
+    assert texts(node)[0] == "DIR/data/__cluster_metadata-0/00000000000000000000.log is damaged: a bit has flipped"
 
 
 @pytest.mark.parametrize(("content", "state"), [(b"", "empty"), (b"\0" * 43, "damaged"), (b"version: 0\ntopic_id: \xff", "damaged")])

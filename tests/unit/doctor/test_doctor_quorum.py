@@ -30,6 +30,7 @@ def prepare(home: Path, node_id: int, *, has_log: bool = True, cluster_id: str =
     (log.parent / "meta.properties").write_bytes(MetaProperties(cluster_id, node_id, uuid.UUID(int=1000 + node_id)).format())
     if has_log:
         (log / f"{0:020d}.log").write_bytes(encode_batch([Record(0, 1000, None, r.encode(r.NoOpRecord()))]))
+        (log / "quorum-state").write_text('{"leaderId": 1, "leaderEpoch": 1, "votedId": -1}', encoding="utf-8")
     return log.parents[1]
 
 

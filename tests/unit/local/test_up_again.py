@@ -17,7 +17,8 @@ from raftlog.client.files import keeping_owner
 from raftlog.config.loading import load
 from raftlog.local.first_start import FirstStart
 from raftlog.local.node_files import config_of, read_properties
-from raftlog.quorum.repair.recovery import StoredLog, write_recovered_log
+from raftlog.quorum.repair.recovery import write_recovered_log
+from raftlog.quorum.repair.stored_log import StoredLog
 from raftlog.quorum.voter_set import Address, Member, VoterSet
 from raftlog.storage.files import OsFiles
 

@@ -68,7 +68,9 @@ def test_the_state_file_is_kafkas_quorum_state() -> None:
     journal = opened(files)
     journal.set_term(7, 2)
     journal.sync()
-    assert json.loads(files.read(f"{DIRECTORY}/quorum-state")) == {
+    state = json.loads(files.read(f"{DIRECTORY}/quorum-state"))
+    assert state.pop("crc32c")
+    assert state == {
         "clusterId": "",
         "leaderId": -1,
         "leaderEpoch": 7,
@@ -111,7 +113,9 @@ def test_a_decided_election_is_not_stored_as_an_open_one(end: str) -> None:
 def test_the_vote_of_an_earlier_release_for_itself_is_dropped_if_the_log_has_that_term() -> None:
     files, path = MemoryFiles(), f"{DIRECTORY}/quorum-state"
     fill(opened(files), 1, term=7)
-    files.replace(path, files.read(path).replace(b'"votedId":-1', b'"votedId":1'))
+    state = json.loads(files.read(path)) | {"votedId": 1}
+    del state["crc32c"]
+    files.replace(path, json.dumps(state).encode())
     assert stored_election(files) == (-1, 1)
     opened(files).sync()
     assert stored_election(files) == (-1, -1)

@@ -1,0 +1,150 @@
+"""Finds the topics that a damaged metadata log has lost, in the directories of their partitions."""
+
+from __future__ import annotations
+
+import contextlib
+import re
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Iterator
+from typing import Final, NamedTuple
+
+from raftlog.core.log.checkpoint_text import parse_checkpoint
+from raftlog.core.metadata import records as r
+from raftlog.core.metadata.image import MetadataImage
+from raftlog.environment import Files
+from raftlog.errors import StorageError
+from raftlog.ids import (
+    DIRECTORY_UNASSIGNED,
+    GROUP_METADATA_TOPIC,
+    METADATA_TOPIC,
+    NO_NODE,
+    TRANSACTION_STATE_TOPIC,
+    LeaderEpoch,
+    NodeId,
+    TopicId,
+    TopicName,
+    TopicPartition,
+)
+from raftlog.quorum.repair.stored_log import with_records
+from raftlog.storage import checkpoints
+
+_PARTITION: Final = re.compile(r"([a-zA-Z0-9._-]+)-(\d+)")
+_COMPACTED: Final = (GROUP_METADATA_TOPIC, TRANSACTION_STATE_TOPIC)
+# The cluster's defaults could delete records that the lost settings have kept.
+_NO_RETENTION: Final = {"retention.ms": "-1", "retention.bytes": "-1"}
+
+
+class StoredReplica(NamedTuple):
+    """The directory of a partition on one node."""
+
+    name: TopicPartition
+    topic_id: TopicId
+    node_id: NodeId
+    leader_epoch: LeaderEpoch  # The last one in its log, 0 if that is not known.
+
+
+class Rebuilt(NamedTuple):
+    image: MetadataImage
+    topics: list[TopicName]  # They were lost, or some of their partitions.
+    unlimited: list[TopicName]  # Their settings may be lost, so they keep all records.
+
+
+def stored_replicas(files: Files, directories: Iterable[str], node_id: NodeId) -> Iterator[StoredReplica]:
+    """Yield the partitions in the log directories of a node. After a crash, some may lack their topic id."""
+    for directory in directories:
+        for match in filter(None, map(_PARTITION.fullmatch, files.list(directory))):
+            path = f"{directory}/{match[0]}"
+            id_path = f"{path}/{checkpoints.PARTITION_METADATA}"
+            try:
+                topic_id = checkpoints.read(files, id_path, checkpoints.parse_partition_metadata)
+            except StorageError:
+                continue
+            if match[1] != METADATA_TOPIC:
+                name = TopicPartition(match[1], int(match[2]))
+                yield StoredReplica(name, topic_id, node_id, _last_epoch(files, path))
+
+
+def _last_epoch(files: Files, path: str) -> LeaderEpoch:
+    with contextlib.suppress(StorageError, ValueError):
+        epochs = checkpoints.read(files, f"{path}/{checkpoints.LEADER_EPOCHS}", parse_checkpoint)
+        return max((int(epoch) for epoch, _ in epochs), default=0)
+    return 0
+
+
+def rebuild_topics(
+    image: MetadataImage,
+    replicas: Iterable[StoredReplica],
+    *,
+    seen: Collection[NodeId],
+    has_lost_snapshot: bool,
+) -> Rebuilt:
+    """Add the topics and partitions that only the disks have. `seen` are the nodes whose disks were read."""
+    by_topic: dict[TopicId, list[StoredReplica]] = defaultdict(list)
+    for replica in replicas:
+        if replica.topic_id not in image.deletions:
+            by_topic[replica.topic_id].append(replica)
+    # A partition without a directory here may be on any other broker.
+    elsewhere = sorted(image.brokers.keys() - set(seen)) or [min(seen)]
+    records: list[r.MetadataRecord] = []
+    rebuilt, created = set(), set()
+    for topic_id, found in by_topic.items():
+        name = found[0].name.topic
+        topic = image.topics.get(name)
+        if topic is not None and topic.topic_id != topic_id and topic.topic_id in by_topic:
+            continue  # Two topics had this name. The one in the metadata has its records, too.
+        known: Collection[int] = ()
+        if topic is None or topic.topic_id != topic_id:
+            records.append(r.TopicRecord(name=name, topic_id=topic_id))
+            created.add(name)
+        else:
+            known = topic.partitions.keys()
+        if partitions := list(_lost_partitions(found, known, elsewhere)):
+            records += partitions
+            rebuilt.add(name)
+    image = with_records(image, records)
+    configs = list(_protecting(image, without_policy=image.topics.keys() if has_lost_snapshot else created))
+    unlimited = {record.resource_name for record in configs} - set(_COMPACTED)
+    image = with_records(image, [*configs, *_without_orphans(image)])
+    return Rebuilt(image, sorted(rebuilt), sorted(unlimited))
+
+
+def _lost_partitions(found: list[StoredReplica], known: Collection[int], elsewhere: list[NodeId]) -> Iterator[r.PartitionRecord]:
+    by_index: dict[int, list[StoredReplica]] = defaultdict(list)
+    for replica in found:
+        by_index[replica.name.partition].append(replica)
+    for index in range(max(*by_index, *known, 0) + 1):
+        if index in known:
+            continue
+        copies = by_index[index]
+        node_ids = tuple(sorted({copy.node_id for copy in copies}) or elsewhere)
+        yield r.PartitionRecord(
+            partition_id=index,
+            topic_id=found[0].topic_id,
+            replicas=node_ids,
+            isr=node_ids,
+            leader=NO_NODE,
+            leader_epoch=max((copy.leader_epoch for copy in copies), default=0),
+            partition_epoch=0,
+            directories=(DIRECTORY_UNASSIGNED,) * len(node_ids),
+        )
+
+
+def _protecting(image: MetadataImage, *, without_policy: Collection[TopicName]) -> Iterator[r.ConfigRecord]:
+    """Yield the settings that keep all records of a topic, unless it has its own."""
+    for name in image.topics:
+        wanted = dict(_NO_RETENTION)
+        if name in _COMPACTED or image.topic_configs(name).get("cleanup.policy") == "compact":
+            wanted = {"cleanup.policy": "compact"}
+        elif name in without_policy:
+            wanted["cleanup.policy"] = "delete"
+        for key, value in wanted.items():
+            if key not in image.topic_configs(name):
+                yield r.ConfigRecord(resource_type=r.RESOURCE_TOPIC, resource_name=name, name=key, value=value)
+
+
+def _without_orphans(image: MetadataImage) -> Iterator[r.ConfigRecord]:
+    """Remove the settings of topics that are gone. A new topic with such a name would get them."""
+    for (kind, name), configs in image.configs.items():
+        if kind == r.RESOURCE_TOPIC and name not in image.topics:
+            for key in configs:
+                yield r.ConfigRecord(resource_type=kind, resource_name=name, name=key, value=None)

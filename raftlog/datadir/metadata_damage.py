@@ -1,0 +1,62 @@
+"""Checks the metadata log and the identity files of a log directory, as a start would. Nothing is changed."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from raftlog.config.node import Settings
+from raftlog.ids import METADATA_TOPIC, NodeId
+from raftlog.quorum.disk.snapshots import BOOTSTRAP_FILE
+from raftlog.quorum.repair.bootstrap_file import check_bootstrap
+from raftlog.quorum.repair.kept_files import kept_logs
+from raftlog.quorum.repair.survey import survey
+from raftlog.quorum.voter_set import VoterSet, voters_of_settings
+from raftlog.slices import at_once
+from raftlog.storage.file_damage import DamagedFile
+from raftlog.storage.files import OsFiles
+from raftlog.storage.identity_files import check_identity
+
+LOOKS_MAX: Final = 3  # A running node changes its files while they are read.
+
+
+class MetadataDamage(NamedTuple):
+    """What is wrong with the files of a controller."""
+
+    repairable: tuple[DamagedFile, ...] = ()  # The node repairs them from its other files.
+    lost: tuple[DamagedFile, ...] = ()  # Entries or votes that only other controllers have.
+    is_only_voter: bool = False
+    kept_log: str | None = None  # The damaged log, while the node is copying a new one.
+
+
+def damaged_identity_files(place: Path, node_id: NodeId | None) -> list[DamagedFile]:
+    """Return those that the node repairs when it starts. Raises StorageError."""
+    return [repair.damage for repair in check_identity(OsFiles(), str(place), node_id=node_id)]
+
+
+def metadata_damage(place: Path, node_id: NodeId, settings: Settings | None) -> MetadataDamage:
+    """Check the log in a log directory. Only damage that stays is returned. Raises StorageError."""
+    found = MetadataDamage()
+    for _ in range(LOOKS_MAX):
+        earlier, found = found, _look(place, node_id, settings)
+        if found == earlier or not (found.repairable or found.lost):
+            break
+    return found
+
+
+def _look(place: Path, node_id: NodeId, settings: Settings | None) -> MetadataDamage:
+    files, directory = OsFiles(), str(place / f"{METADATA_TOPIC}-0")
+    found = at_once(survey(files, directory, is_thorough=True))
+    listed = VoterSet()
+    if settings is not None:
+        listed = voters_of_settings(settings.voters, settings.controller_listener_names[0])
+    is_only_voter = found.is_only_voter(node_id, listed)
+    repairable = [repair.damage for repair in found.repairs]
+    lost = found.losses
+    if is_only_voter and found.lost_entries is None:
+        repairable, lost = [*repairable, *lost], []
+    bootstrap = check_bootstrap(files, str(place))
+    if bootstrap is not None and bootstrap.problem is not None:
+        repairable.append(DamagedFile(str(place / BOOTSTRAP_FILE), bootstrap.problem))
+    kept = kept_logs(files, directory) if found.has_lost_log else []
+    return MetadataDamage(tuple(repairable), tuple(lost), is_only_voter, kept[-1] if kept else None)

@@ -1,0 +1,169 @@
+"""Repairs the metadata log of a voter before it starts.
+
+1. What the other files can replace is repaired in place: a flipped bit, a derived file, entries
+   that a snapshot has, a snapshot whose entries the log has.
+2. A voter that has lost entries or its vote sets its whole log aside. It then continues like one
+   with a new disk: see engine/returning.py.
+3. The only voter needs no votes, so they are rebuilt. If it has lost entries, it does not start:
+   `raftlog quorum recover` shows the operator what is lost.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+import random
+import uuid
+from collections.abc import Callable, Generator
+from typing import Final
+
+from raftlog.environment import Files
+from raftlog.errors import StorageError
+from raftlog.ids import NO_NODE, NodeId
+from raftlog.quorum.disk.state_file import STATE_FILE
+from raftlog.quorum.membership import identity
+from raftlog.quorum.membership.identity import StoredIdentity
+from raftlog.quorum.repair import kept_files
+from raftlog.quorum.repair.lineage import file_names
+from raftlog.quorum.repair.survey import Repair, Survey, survey
+from raftlog.quorum.voter_set import VoterSet
+from raftlog.storage.file_damage import MISSING, UNREADABLE, DamagedFile, read_content, repaired
+from raftlog.storage.json_checksums import with_checksum
+from raftlog.text.shell import shell_command
+
+UNFINISHED_LOG: Final = "damaged-log.part"  # A log that is being set aside.
+DRAFT_SUFFIX: Final = ".repair.part"  # A segment that a scrub was writing again.
+
+_log = logging.getLogger(__name__)
+
+
+class Healing:
+    """The repairs in one directory. `found` lists the damage, and whether it is repaired."""
+
+    def __init__(
+        self,
+        files: Files,
+        directory: str,
+        *,
+        node_id: NodeId,
+        listed: VoterSet,
+        chance: random.Random,
+        wall_ms: Callable[[], int],
+    ) -> None:
+        """`listed` are the voters of the settings."""
+        self._files = files
+        self._directory = directory
+        self._node_id = node_id
+        self._listed = listed
+        self._chance = chance
+        self._wall_ms = wall_ms
+        self.found: list[DamagedFile] = []
+        self.is_kafkas = False  # True if Apache Kafka has written to the log.
+
+    def run(self, *, data_directory: str) -> Generator[None]:
+        """Check and repair in slices. It can be repeated after a failure at any point.
+
+        Raises StorageError if the only voter has lost entries, or the disk has failed.
+        """
+        names = self._files.list(self._directory)
+        for name in names:
+            if name.endswith(DRAFT_SUFFIX):
+                self._files.remove(f"{self._directory}/{name}")
+        state = yield from survey(self._files, self._directory)
+        self.is_kafkas = state.is_kafkas
+        if UNFINISHED_LOG in names:
+            self._set_aside(state)
+        elif not state.losses:
+            self._repair(state.repairs)
+        elif _has_failed_disk(state):
+            raise StorageError(f"the disk can't read the files in {self._directory}")
+        elif not state.is_only_voter(self._node_id, self._listed):
+            self._set_aside(state)
+        elif state.lost_entries is None:
+            self._repair([*state.repairs, *self._rebuilt_votes(state)])
+        else:
+            recover = shell_command("raftlog", "quorum", "recover", data_directory)
+            raise StorageError(
+                f"{state.lost_entries}. This is the only controller, so do not delete anything. "
+                f"This command keeps the topics, and first shows what is lost: {recover}"
+            )
+
+    def _repair(self, repairs: list[Repair]) -> None:
+        for repair in repairs:
+            path = repair.damage.path
+            self._keep(path, self._folder_for_files)
+            new_path = repair.new_path or path
+            if repair.content is not None:
+                self._files.replace(new_path, repair.content)
+            if repair.content is None or new_path != path:
+                self._files.remove(path)
+                self._files.sync_directory(self._directory)
+            self.found.append(repaired(path, repair.damage.reason))
+
+    def _folder_for_files(self) -> str:
+        return kept_files.folder_for_files(self._files, self._directory, now_ms=self._wall_ms())
+
+    def _keep(self, path: str, folder: Callable[[], str]) -> None:
+        """Copy what can be read of a file. The folder is only created if there is such a file."""
+        found = read_content(self._files, path)
+        if found.problem != MISSING:
+            self._files.replace(f"{folder()}/{path.rpartition('/')[2]}", found.data)
+
+    def _rebuilt_votes(self, state: Survey) -> list[Repair]:
+        """Return new files for the only voter. No other node can have got its vote."""
+        vote = {
+            "clusterId": "",
+            "leaderId": NO_NODE,
+            "leaderEpoch": max(state.last_epoch, 0 if state.mark is None else state.mark.term),
+            "votedId": NO_NODE,
+            "appliedOffset": state.end_offset,
+            "currentVoters": [{"voterId": self._node_id}],
+            "data_version": 0,
+        }
+        own = StoredIdentity(self._new_log_id(), has_returned=True)  # Others may know its earlier id.
+        contents = {
+            f"{self._directory}/{STATE_FILE}": with_checksum(json.dumps(vote).encode()),
+            f"{self._directory}/{identity.FILE}": own.encode(),
+        }
+        return [Repair(damage, contents[damage.path]) for damage in state.lost_votes]
+
+    def _set_aside(self, state: Survey) -> None:
+        """Move all files away, and leave those of a voter that knows that it has lost its log."""
+        files, directory = self._files, self._directory
+        folder = f"{directory}/{UNFINISHED_LOG}"
+        files.make_directory(folder)
+        if not files.exists(f"{folder}/{identity.FILE}"):
+            self._keep(f"{directory}/{identity.FILE}", lambda: folder)
+        # The loss is on disk before any file goes. Otherwise the rest could pass for a whole log.
+        self._note_loss(state.identity)
+        for name in file_names(files, directory):
+            if name != identity.FILE:
+                files.rename(f"{directory}/{name}", f"{folder}/{name}")
+        files.sync_directory(folder)
+        files.sync_directory(directory)
+        kept = kept_files.new_log_path(files, directory, now_ms=self._wall_ms())
+        files.rename(folder, kept)
+        files.sync_directory(directory)
+        self.is_kafkas = False
+        self.found += state.losses
+        for damage in state.losses:
+            _log.error("%s", damage)
+        _log.warning(
+            "this node copies the metadata log from the other controllers, and does not vote until it has caught up. Its damaged log is kept in %s",
+            kept,
+        )
+
+    def _note_loss(self, former: StoredIdentity | None) -> None:
+        """Take a new id, so that the others refuse the former files if they are ever put back."""
+        own = StoredIdentity(self._new_log_id(), has_lost_log=True)
+        if former is not None:
+            own = own._replace(known=former.known, replaced=former.replaced)
+        self._files.replace(f"{self._directory}/{identity.FILE}", own.encode())
+
+    def _new_log_id(self) -> uuid.UUID:
+        return uuid.UUID(int=self._chance.getrandbits(128))
+
+
+def _has_failed_disk(state: Survey) -> bool:
+    """True if neither the vote nor the identity can be read. The files may be intact then."""
+    return sum(damage.reason == UNREADABLE for damage in state.lost_votes) > 1
