@@ -69,6 +69,7 @@ class ScrubReport(msgspec.Struct, frozen=True, kw_only=True):
     disks: tuple[DiskScrub, ...] = ()
     damage: tuple[OpenDamage, ...] = ()
     damage_count: int = 0
+    unrepaired_files: dict[str, str] = {}  # Of the metadata log, by path, with the reason.
 
     def format(self) -> str:
         """Return the JSON. If it is too long, old repairs are left out first, and then open damage."""

@@ -10,10 +10,12 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
+from raftlog.background import lasting
 from raftlog.broker.cluster.dynamic_settings import DynamicSettings
 from raftlog.broker.cluster.lifecycle import RegistrationRefused
 from raftlog.broker.cluster.metadata import MetadataFollower
 from raftlog.broker.cluster.metadata_fetcher import MetadataFetcher, WrongCluster
+from raftlog.broker.repair.scrubber import LOOK_INTERVAL_MS
 from raftlog.config.node import Settings
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.environment import Clock, Environment
@@ -146,6 +148,8 @@ class Node:
         try:
             await self._start()
             self._spawn(self._join(waits_for_quorum=waits_for_quorum))
+            if self.broker is None:
+                self._spawn(lasting(self._scrub_regularly, "the scrub"))
         except BaseException:
             await self.kill()
             raise
@@ -180,6 +184,7 @@ class Node:
                 controllers=self.controllers,
                 clocks=self.clocks,
             )
+            self.broker.repairs.scrubber.check_node_files = self.scrub_metadata
             await self.broker.open()
         if settings.is_controller:
             self.controller = ControllerRole(
@@ -238,6 +243,14 @@ class Node:
         if self.controller is not None:
             found += await self.controller.quorum.scrub()
         return found
+
+    async def _scrub_regularly(self) -> None:
+        """For a node without a broker. Its files are small, so it keeps no history, and also checks them after each start."""
+        pause_ms = LOOK_INTERVAL_MS
+        while interval_ms := self.settings.log_scrub_interval_ms:
+            await asyncio.sleep(min(pause_ms, interval_ms) / 1000)
+            await self.scrub_metadata()
+            pause_ms = interval_ms
 
     def fail(self, reason: str) -> None:
         """Report that this node can't continue. The caller of `start` must stop it. Only the first reason is kept."""

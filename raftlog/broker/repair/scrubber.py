@@ -26,6 +26,7 @@ from raftlog.ids import Offset, TopicPartition
 from raftlog.storage.checkpoints import RebuiltFile
 from raftlog.storage.damage.ranges import kept_since_ms
 from raftlog.storage.directory import LogDirectory
+from raftlog.storage.file_damage import DamagedFile
 from raftlog.storage.log import Log
 from raftlog.storage.manager import LogManager
 from raftlog.storage.segment import Segment
@@ -71,7 +72,8 @@ class Scrubber:
         self.read_bytes = 0  # Since this process started.
         self.is_running = False
         self.finished_number = 0
-        self.check_node_files: Callable[[], Awaitable[Iterable[RebuiltFile]]] | None = None  # Those that belong to no partition.
+        self.check_node_files: Callable[[], Awaitable[Iterable[DamagedFile]]] | None = None  # The metadata log and the identity files.
+        self.unrepaired_files: tuple[DamagedFile, ...] = ()  # Of these, in the last scrub.
         self._files = environment.files
         self._clock = environment.clock
         self._settings = settings
@@ -158,8 +160,8 @@ class Scrubber:
             await self._scrub_logs(directory, names[directory])
             if selection == Selection() and directory.failure is None:
                 await self._scrub_directory_files(directory)
-        if selection == Selection() and self.check_node_files is not None and self._logs.online:
-            self._note_rebuilt(self._logs.online[0], await self.check_node_files())
+        if selection == Selection():
+            await self._scrub_node_files()
 
         if not self._is_regular:
             await self._healer.settled([name for directory in directories for name in names[directory]])
@@ -239,6 +241,14 @@ class Scrubber:
             self._note_rebuilt(directory, await directory.rebuild_checkpoints())
         except StorageError as error:
             directory.fail(error)
+
+    async def _scrub_node_files(self) -> None:
+        found = [] if self.check_node_files is None else list(await self.check_node_files())
+        self.unrepaired_files = tuple(file for file in found if not file.is_repaired)
+        for file in found:
+            holders = [directory for directory in self._logs.online if file.path.startswith(directory.path)] or self._logs.online
+            if file.is_repaired and holders:
+                self._history.note_repair(holders[0], "rebuilt", path=file.path, reason=file.reason)
 
     def _note_rebuilt(self, directory: LogDirectory, files: Iterable[RebuiltFile], name: TopicPartition | None = None) -> None:
         for file in files:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Final
 
 from raftlog.background import BackgroundTasks
 from raftlog.broker.cluster.controller_channel import ControllerRequests
@@ -15,6 +16,8 @@ from raftlog.config.node import Settings
 from raftlog.environment import Environment
 from raftlog.protocol.scrub_report import OpenDamage, ScrubProgress, ScrubReport
 from raftlog.storage.manager import LogManager
+
+UNREPAIRED_FILES_MAX: Final = 10  # In a report.
 
 
 class RepairService:
@@ -84,6 +87,7 @@ class RepairService:
             disks=tuple(self.history.report_of(directory) for directory in self._logs.online),
             damage=tuple(damage),
             damage_count=len(damage),
+            unrepaired_files={file.path: file.reason for file in scrubber.unrepaired_files[:UNREPAIRED_FILES_MAX]},
         )
 
     def open_damage(self) -> list[OpenDamage]:
