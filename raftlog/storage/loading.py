@@ -14,7 +14,7 @@ from collections.abc import AsyncGenerator, Generator
 from contextlib import aclosing
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Final
+from typing import Final, NoReturn
 
 from msgspec import Struct
 from msgspec import field as msgspec_field
@@ -99,7 +99,7 @@ class Loader:
     snapshots: ProducerSnapshots = field(init=False)
     cut_bytes: int = 0
     damage: LogDamage = field(default_factory=LogDamage)
-    may_mend: bool = True  # False in the second attempt, after `Mended`.
+    mended: set[Offset] = field(default_factory=set)  # The segments that have raised `Mended`, also in earlier attempts.
     is_start_unknown: bool = False  # The checkpoint of the log starts is missing or damaged.
     are_epochs_rebuilt: bool = False
 
@@ -112,6 +112,14 @@ class Loader:
         if not self.segments:
             self._begin_at(self.log_start_offset)
         await self._read_epochs(names)
+        self.stored_epochs = EpochCache.from_text(self.epochs.to_text())
+        try:
+            return await self._load_segments(names)
+        except StorageError:
+            await self._mend_unreadable()
+            raise
+
+    async def _load_segments(self, names: set[str]) -> Loaded:
         end_offset, first = await self._trusted(names)
         await self._mend_flushed(first)
         marked = None if self.clean_shutdown or first == len(self.segments) else self._resume(self.segments[first], names)
@@ -252,6 +260,7 @@ class Loader:
         rebuilt = await epochs_in(self.directory.files, [segment.path() for segment in self.segments])
         self._note_rebuilt(self.directory.file(LEADER_EPOCHS), reason)
         self.epochs = rebuilt
+        self.stored_epochs = EpochCache.from_text(rebuilt.to_text())
         self.are_epochs_rebuilt = True
 
     def _take_start_from_epochs(self) -> None:
@@ -314,7 +323,7 @@ class Loader:
             end_offset=end_offset,
             size_bytes=self.directory.files.size(segment.path()),
             # After a crash, the file has no epochs that begin above the recovery point.
-            epochs=self.epochs if self.clean_shutdown or (is_closed and end_offset < self.recovery_point) else EpochCache(),
+            epochs=self.stored_epochs if self.clean_shutdown or (is_closed and end_offset < self.recovery_point) else EpochCache(),
             is_closed=is_closed,
             is_end_known=is_closed,
         )
@@ -335,6 +344,19 @@ class Loader:
                 await self._mend(place)
         if first < len(self.segments) and any(found.end_offset > self.segments[first].base_offset for found in self.damage.ranges):
             self.damage.replay_from(self.segments[first].base_offset)
+
+    async def _mend_unreadable(self) -> None:
+        """Raise Mended if a segment has a bad block. That is damage to one log, and no failure of the whole disk."""
+        for place, segment in enumerate(self.segments):
+            if segment.base_offset not in self.mended and (problem := await self._mender.read_error_of(segment)):
+                await self._mend_and_begin_again(place, problem)
+
+    async def _mend_and_begin_again(self, place: int, problem: str) -> NoReturn:
+        segment = self.segments[place]
+        self.mended.add(segment.base_offset)
+        self.damage.replay_from(segment.base_offset)  # The next attempt reads the producers without the missing batches.
+        await self._mender.mend(segment, self._expected(place), self.stored_epochs, problem, torn_offset=self._torn_offset)
+        raise Mended
 
     def _first_to_recover(self, names: set[str]) -> Generator[None, None, int]:
         for place, segment in enumerate(self.segments):
@@ -432,7 +454,6 @@ class Loader:
         `marked` is the last batch of the first of them that is trusted.
         """
         end_offset = self.segments[first].base_offset
-        self.stored_epochs = EpochCache.from_text(self.epochs.to_text())
         self.epochs.truncate_from_end(end_offset if marked is None else marked.end_offset)
         for place in range(first, len(self.segments)):
             segment = self.segments[place]
@@ -469,11 +490,11 @@ class Loader:
         """Save what is intact behind the first bad batch, at `end_offset`. Raises Mended if no crash explains that batch."""
         segment = self.segments[place]
         expected = self._expected(place)
-        if self.may_mend and (end_offset < self._torn_offset or await self._mender.has_false_offset(segment, expected)):
+        may_mend = segment.base_offset not in self.mended
+        if may_mend and (end_offset < self._torn_offset or await self._mender.has_false_offset(segment, expected)):
             problem = await self._mender.problem_of(segment, expected)
             if problem is not None:
-                await self._mender.mend(segment, expected, self.stored_epochs, problem, torn_offset=self._torn_offset)
-                raise Mended
+                await self._mend_and_begin_again(place, problem)
         await self._mender.keep_tail(segment, expected)
 
     def _recovered(self, segment: Segment, found: list[Found]) -> None:

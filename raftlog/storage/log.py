@@ -91,12 +91,14 @@ class Log(LogAppends, LogRebuilds, TieredLog):
             high_watermark=high_watermark,
             is_synced_later=is_synced_later,
             is_start_unknown=is_start_unknown,
+            mended=set(),
         )
-        try:
-            loaded = await loader().load()
-        except Mended:
-            directory.handles.close_in(directory.path)
-            loaded = await loader(may_mend=False).load()
+        loaded = None
+        while loaded is None:  # Each segment is mended at most once.
+            try:
+                loaded = await loader().load()
+            except Mended:
+                directory.handles.close_in(directory.path)
         log = cls(directory, loaded, topic_partition=topic_partition, topic_id=topic_id, config=config, clock=clock)
         if loaded.are_epochs_rebuilt:
             log.flusher.forget_epochs()

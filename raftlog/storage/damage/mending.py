@@ -45,6 +45,15 @@ class Mender:
             return reader.read_error or f"the bytes from {kept_bytes} on are no intact batches"
         return None
 
+    async def read_error_of(self, segment: Segment) -> str | None:
+        """Return why a block of the segment can't be read, or None."""
+        with closing(SegmentReader.open(self.directory.files, segment.path())) as reader:
+            for position in range(0, reader.size_bytes, WINDOW_BYTES):
+                await reader.read(position, WINDOW_BYTES)
+                if reader.read_error is not None:
+                    break
+        return reader.read_error
+
     async def has_false_offset(self, segment: Segment, expected: ExpectedSegment) -> bool:
         """True if the batch behind the segment's end is intact, and only its offset or that of the last one is wrong.
 
