@@ -31,7 +31,7 @@ from raftlog.storage.checkpoints import LEADER_EPOCHS, RebuiltFile
 from raftlog.storage.damage.epoch_scan import epochs_in
 from raftlog.storage.damage.inspection import ExpectedSegment, has_known_epoch
 from raftlog.storage.damage.mending import Mender
-from raftlog.storage.damage.ranges import DAMAGE_FILE, DAMAGED_SUFFIX, OFFSET_MAX, LogDamage
+from raftlog.storage.damage.ranges import DAMAGE_FILE, DAMAGED_SUFFIX, OFFSET_MAX, DamagedRange, LogDamage
 from raftlog.storage.handles import PartitionDirectory
 from raftlog.storage.markers import end_marker
 from raftlog.storage.producer_snapshots import SNAPSHOT_SUFFIX, ProducerSnapshots
@@ -433,9 +433,21 @@ class Loader:
             if place + 1 < len(self.segments) and self.segments[place + 1].base_offset <= start_offset:
                 continue
             await segment.load_indexes()
-            scan = Scan(await run_cold(segment, segment.start_for(start_offset)), segment.size_bytes, crc=False)
+            scan = Scan(await run_cold(segment, segment.start_for(start_offset)), segment.size_bytes, crc=True)
+            intact_offset = segment.base_offset
             async for found in segment.chunks(scan):
+                intact_offset = found[-1][1].end_offset if found else intact_offset
                 yield [item for item in found if item[1].base_offset >= start_offset]
+            if scan.problem is not None:
+                self._suspect(place, intact_offset, scan.problem)
+
+    def _suspect(self, place: int, offset: Offset, problem: str) -> None:
+        """Leave a segment from `offset` on to the repair, which also reads its producers again."""
+        base_offset = self.segments[place].base_offset
+        end_offset = self.segments[place + 1].base_offset if place + 1 < len(self.segments) else OFFSET_MAX
+        start_offset = offset if base_offset <= offset < end_offset else base_offset  # No CRC covers an offset.
+        self.damage.add(DamagedRange(start_offset=start_offset, end_offset=end_offset, reason=problem))
+        self.damage.replay_from(base_offset)
 
     def _add_producers(self, found: list[Found], *, recovered: Segment | None = None) -> None:
         """Replay batches. Aborted transactions are added to the index of a `recovered` segment. The others have theirs."""
