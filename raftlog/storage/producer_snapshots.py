@@ -98,7 +98,10 @@ class ProducerSnapshots:
         return ProducerStates(), 0
 
     async def remove_damaged(self) -> list[str]:
-        """Remove the snapshots that are damaged, and return their paths. The batches have what they had."""
+        """Remove the snapshots that are damaged, and return their paths. The batches have what they had.
+
+        Those of an earlier process are not returned: a power loss may have torn them, which is no fault of the disk.
+        """
         damaged = []
         for offset in self._offsets.copy():
             try:
@@ -106,9 +109,12 @@ class ProducerSnapshots:
                     content = self._directory.files.read(self._path(offset))
                     await in_slices(ProducerStates.from_snapshot(content, end_offset=offset, now_ms=0))
             except (ValueError, StorageError):
-                if offset in self._offsets:
+                if offset in self._offsets and offset not in self._unread:
                     damaged.append(self._path(offset))
+                if offset in self._offsets:
                     self._remove([offset])
+            else:
+                self._unread.discard(offset)
             await others_run()
         return damaged
 
