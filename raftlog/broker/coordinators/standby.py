@@ -12,11 +12,12 @@ from raftlog.broker.coordinators.loader import LogLoader, Replayed, UnreadableRe
 from raftlog.broker.replication.committed import LogChanged
 from raftlog.broker.replication.replicas import ReplicaManager
 from raftlog.core.coordinators.shard import AnyShard, Tenant
-from raftlog.errors import KafkaStorageError, NotLeaderOrFollower, UnknownTopicOrPartition
+from raftlog.errors import KafkaStorageError, NotLeaderOrFollower, RecordsDamaged, UnknownTopicOrPartition
 from raftlog.ids import TopicPartition
 from raftlog.slices import Slices
 
 GATHER_MS: Final = 100  # A follower replays what was committed in this time together.
+REPAIR_WAIT_MS: Final = 500  # Between two looks whether a damaged log is repaired.
 REPLICA_GONE: Final = (NotLeaderOrFollower, KafkaStorageError, UnknownTopicOrPartition)
 
 logger = logging.getLogger(__name__)
@@ -147,6 +148,9 @@ class Standby(Generic[AnyShard]):
                 logger.debug("the state of %s is dropped: %s", self._partition, reason)
                 self._was_dropped = True
                 await self._drop()
+            except RecordsDamaged as error:
+                logger.debug("%s is replayed when it is repaired: %s", self._partition, error)
+                await self._wait_for_repair()
             except Exception as error:
                 self._failed(error)
                 return
@@ -155,6 +159,15 @@ class Standby(Generic[AnyShard]):
                     self._is_lent, self._has_failed = True, False
                     self._election.set_result(state)
                 return
+
+    async def _wait_for_repair(self) -> None:
+        """Wait until the log has no closed offsets. A coordinator that was elected is loading meanwhile."""
+        assert self._state is not None
+        log = self._state.log
+        await self._drop()
+        await asyncio.sleep(REPAIR_WAIT_MS / 1000)
+        while log.is_damaged:  # noqa: ASYNC110  Damage is too rare for an event of its own.
+            await asyncio.sleep(REPAIR_WAIT_MS / 1000)
 
     async def _replay(self) -> Replayed[AnyShard]:
         state, was_loaded = self._state, self._state is not None

@@ -72,6 +72,12 @@ class CommittedLog:
         """True if the replica does not fetch before `load_ended`."""
         return self._partition in self._first_loads
 
+    @property
+    def is_damaged(self) -> bool:
+        """True while the replica is hosted, and some of its offsets wait for a repair."""
+        partition = self._partition
+        return self._hosted.by_name.get(partition.name) is partition and bool(partition.log.damage.ranges)
+
     def load_ended(self) -> None:
         """The reader has loaded the log, or has given up."""
         self._first_loads.end(self._partition)
