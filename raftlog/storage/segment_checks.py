@@ -163,9 +163,9 @@ class CheckedSegment(SegmentFiles):
 
     def resume(self, mark: FlushMark) -> bool:
         """End at a mark, with the indexes of that moment. Return False, and change nothing, if the files do not have them. May block."""
-        index = OffsetIndex.parse(self.base_offset, self._read_small(INDEX_SUFFIX)[: mark.offset_entries * OFFSET_ENTRY_BYTES])
-        time_index = TimeIndex.parse(self.base_offset, self._read_small(TIME_INDEX_SUFFIX)[: mark.time_entries * TIME_ENTRY_BYTES])
-        content = self._read_small(ABORTED_INDEX_SUFFIX)
+        index = OffsetIndex.parse(self.base_offset, self._read_index_now(INDEX_SUFFIX)[: mark.offset_entries * OFFSET_ENTRY_BYTES])
+        time_index = TimeIndex.parse(self.base_offset, self._read_index_now(TIME_INDEX_SUFFIX)[: mark.time_entries * TIME_ENTRY_BYTES])
+        content = self._read_index_now(ABORTED_INDEX_SUFFIX)
         try:
             aborted = AbortedIndex.parse(content[: mark.aborted_entries * ABORTED_ENTRY_BYTES])
         except ValueError:

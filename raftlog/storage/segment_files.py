@@ -210,13 +210,13 @@ class SegmentFiles:
     def index(self) -> OffsetIndex:
         """The offset index, read from its file if necessary, which blocks."""
         if self._index is None:
-            self._index = OffsetIndex.parse(self.base_offset, self._read_small(INDEX_SUFFIX))
+            self._index = OffsetIndex.parse(self.base_offset, self._read_index_now(INDEX_SUFFIX))
         return self._index
 
     @property
     def time_index(self) -> TimeIndex:
         if self._time_index is None:
-            self._time_index = TimeIndex.parse(self.base_offset, self._read_small(TIME_INDEX_SUFFIX))
+            self._time_index = TimeIndex.parse(self.base_offset, self._read_index_now(TIME_INDEX_SUFFIX))
         return self._time_index
 
     @property
@@ -286,6 +286,13 @@ class SegmentFiles:
     def _read_small(self, suffix: str) -> bytes:
         path = self.path(suffix)
         return self._directory.files.read(path) if self._directory.files.exists(path) else b""
+
+    def _read_index_now(self, suffix: str) -> bytes:
+        """As `read_index`, blocking. A file that can't be read has no entries."""
+        try:
+            return self._read_small(suffix)
+        except StorageError:
+            return b""
 
     def forget_indexes(self) -> None:
         """Free the memory of the indexes if their files are complete."""
