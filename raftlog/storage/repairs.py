@@ -172,6 +172,8 @@ class SegmentRepairs:
         """Write what the other copies have for these offsets. Return False if the segment is full."""
         start_offset = max(offsets.start, self._log.log_start_offset)  # The records before it were deleted.
         wanted = range(min(start_offset, offsets.stop), offsets.stop)
+        if not wanted:
+            writer.append_placeholder(Placeholder.COMPACTED, range(writer.end_offset, offsets.stop))
         async for piece in how.copies(wanted):
             first_offset = piece.header.base_offset if isinstance(piece, Salvaged) else piece.start
             if first_offset <= wanted.start:
