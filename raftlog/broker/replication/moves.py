@@ -28,7 +28,7 @@ from raftlog.errors import (
     FilesHeld,
     InvalidReplicaAssignment,
     KafkaStorageError,
-    OffsetOutOfRange,
+    OffsetOutOfRange, RecordsDamaged,
     StorageError,
     error_for,
 )
@@ -257,7 +257,7 @@ class DirectoryMoves(OccasionalWork):
             raise FilesHeld(f"{log.topic_partition} has changed")
 
     async def _read(self, log: Log, start_offset: Offset) -> Buffer | None:
-        """Return the next batches of the source, or None if it was cut meanwhile. Raises _Ended, CorruptMessage."""
+        """Return the next batches of the source, or None if it was cut meanwhile or is being repaired. Raises _Ended, CorruptMessage."""
         changes = log.segments.changes
         what: dict[str, Any] = {"size_bytes_max": COPY_BYTES_MAX, "end_offset": log.log_end_offset, "minimum_one_batch": True}
         try:
@@ -268,6 +268,11 @@ class DirectoryMoves(OccasionalWork):
             await log.check(records, start_offset=start_offset, end_offset=what["end_offset"])
         except OffsetOutOfRange:
             await asyncio.sleep(0)
+            return None
+        except RecordsDamaged:
+            if log.damage.has_no_copy:
+                raise
+            await self._clock.sleep_ms(HELD_PAUSE_MS)  # The move continues after the repair.
             return None
         except KafkaStorageError as error:
             self._logs.log_failed(log, error)
