@@ -323,7 +323,7 @@ class Loader:
             end_offset=end_offset,
             size_bytes=self.directory.files.size(segment.path()),
             # After a crash, the file has no epochs that begin above the recovery point.
-            epochs=self.stored_epochs if self.clean_shutdown or (is_closed and end_offset < self.recovery_point) else EpochCache(),
+            epochs=self.stored_epochs.known_below(self._torn_offset),
             is_closed=is_closed,
             is_end_known=is_closed,
         )

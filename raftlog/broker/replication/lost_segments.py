@@ -14,7 +14,7 @@ from raftlog.config.topic import TopicConfig
 from raftlog.core.log.placeholders import Placeholder, placeholders
 from raftlog.environment import Environment
 from raftlog.errors import StorageError
-from raftlog.ids import RESERVED_UUIDS_MAX, Offset, TopicId
+from raftlog.ids import RESERVED_UUIDS_MAX, LeaderEpoch, Offset, TopicId
 from raftlog.storage import checkpoints
 from raftlog.storage.damage.ranges import DamagedRange
 from raftlog.storage.directory import LogDirectory
@@ -26,6 +26,7 @@ from raftlog.storage.segment_counts import first_offset_in
 FLIPPED_BITS_MAX: Final = 12  # Two characters of an id. Two random ids differ in about 60 bits.
 REMOVED: Final = "segments were removed while the node was stopped"
 SHORTENED: Final = "the end of the log was lost while the node was stopped"
+FALSE_EPOCH: Final = "the last batch has a leader epoch that the partition has not had"
 OUTDATED: Final = "the log comes from an old copy of the disk, and may have keys that were deleted since"
 
 logger = logging.getLogger(__name__)
@@ -52,6 +53,27 @@ def doubt_exchanged(log: Log) -> None:
         if segment.layout is not None and segment.layout.size_bytes < segment.size_bytes:
             reason = f"{segment.path()} has {segment.size_bytes} bytes, and had {segment.layout.size_bytes} when the node stopped"
             log.damage.doubt(range(segment.base_offset, end_offset), reason)
+
+
+def close_false_epoch(log: Log, *, leader_epoch: LeaderEpoch) -> None:
+    """Let the repair correct a last batch whose epoch no leader has had. `leader_epoch` is that of the partition. Raises StorageError.
+
+    After a crash, the newest epochs come from the batches, where no CRC covers them. With a false one,
+    no leader would answer this replica's fetches, and its log would count as the most complete one.
+    """
+    if log.epochs.latest_epoch <= leader_epoch:
+        return
+    _, start_offset = log.epochs.entries()[-1]
+    segment = log.segments.holding(start_offset)
+    last = segment.last_header()
+    if last is None or last.base_offset > start_offset or last.end_offset != log.log_end_offset:
+        return  # Several batches have that epoch, so they are not damaged.
+    # If the batch began an epoch, the earlier one is wrong, too. Then the log diverges from the leader's, and fetches it again.
+    log.epochs.truncate_from_end(start_offset)
+    if not len(log.epochs):
+        log.epochs.assign(0, start_offset)
+    log.flusher.forget_epochs()
+    log.damage.add(DamagedRange(start_offset=segment.base_offset, end_offset=log.log_end_offset, reason=FALSE_EPOCH))
 
 
 def may_have_lost(directory: LogDirectory, log: Log) -> bool:

@@ -103,6 +103,8 @@ class MissingLogs(OccasionalWork):
                 if not self._kept_checksums:
                     lost_segments.forget_layouts(log)
                 lost_segments.doubt_exchanged(log)
+                if log.topic_id == image.topics[name.topic].topic_id:
+                    lost_segments.close_false_epoch(log, leader_epoch=state.leader_epoch)
                 if is_old_copy or lost_segments.may_have_lost(directory, log):
                     await self._judge_log(directory, log, image, settings, is_old_copy=is_old_copy)
             except (StorageError, KafkaStorageError) as error:

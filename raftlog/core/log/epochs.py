@@ -82,6 +82,14 @@ class EpochCache:
             del self._epochs[: after - 1], self._starts[: after - 1]
             self._starts[0] = start_offset
 
+    def known_below(self, end_offset: Offset) -> EpochCache:
+        """Return a copy for `epoch_at`, in which the offsets from `end_offset` on have NO_LEADER_EPOCH."""
+        known = EpochCache()
+        keep = bisect_left(self._starts, end_offset)
+        known._epochs = [*self._epochs[:keep], NO_LEADER_EPOCH]
+        known._starts = [*self._starts[:keep], end_offset]
+        return known
+
     def clear(self) -> None:
         self._epochs.clear()
         self._starts.clear()
