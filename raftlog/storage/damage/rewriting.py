@@ -67,7 +67,7 @@ class SegmentWriter:
             base_offset=segment.base_offset,
             end_offset=self.end_offset,
             size_bytes=segment.size_bytes,
-            epochs=self._epochs,
+            epochs=EpochCache(),  # After a crash, the log does not know those of its newest batches yet.
         )
         await segment.sync_later()
         with closing(SegmentReader.open(self._files, segment.path())) as reader:
