@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from contextlib import suppress
 from typing import Final
 
 from raftlog.environment import Buffer
@@ -322,7 +323,8 @@ class Segment(CheckedSegment):
     def roll_timestamp_ms(self) -> int | None:
         """Return the timestamp from which `segment.ms` counts: that of the first batch, or None. May block."""
         if self.first_timestamp_ms is None and self.size_bytes:
-            self.first_timestamp_ms = parse_header(self.file.read_at(0, HEADER_BYTES)).max_timestamp_ms
+            with suppress(StorageError, CorruptMessage):  # The first batch is damaged. A read or the scrub reports that.
+                self.first_timestamp_ms = parse_header(self.file.read_at(0, HEADER_BYTES)).max_timestamp_ms
         if self.first_timestamp_ms is None or self.first_timestamp_ms < 0:
             return None
         return self.first_timestamp_ms

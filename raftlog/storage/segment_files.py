@@ -178,7 +178,7 @@ class SegmentFiles:
         before = [self.path(suffix) for suffix in SUFFIXES]
         self.stage = stage
         for path, suffix in zip(before, SUFFIXES, strict=True):
-            if suffix == LOG_SUFFIX or files.exists(path):
+            if (suffix == LOG_SUFFIX and stage != DELETED) or files.exists(path):
                 files.rename(path, self.path(suffix))
 
     def remove(self) -> None:
@@ -272,16 +272,22 @@ class SegmentFiles:
         timestamp_ms = self.newest()[0]
         if timestamp_ms >= 0 and not self.has_understated_times:
             return timestamp_ms
-        return max(timestamp_ms, self._directory.files.modified_ms(self.path()))
+        return max(timestamp_ms, self.modified_ms())
+
+    def modified_ms(self) -> int:
+        """Return when the file was last written. One that somebody has removed counts as new, until the repair replaces it."""
+        files = self._directory.files
+        return files.modified_ms(self.path()) if files.exists(self.path()) else self.created_ms
 
     def set_modified_ms(self, modified_ms: int) -> None:
         """Replace the time that a wrong machine clock gave the file. Records without a timestamp expire by it."""
-        self._directory.files.set_modified_ms(self.path(), modified_ms)
+        if self._directory.files.exists(self.path()):
+            self._directory.files.set_modified_ms(self.path(), modified_ms)
 
     def age_ms(self, now_ms: int) -> int:
         """Return the age of the newest record. If its timestamp is in the future, return that of the last write. May block."""
         newest_ms = self.newest_ms()
-        return now_ms - (newest_ms if newest_ms <= now_ms else self._directory.files.modified_ms(self.path()))
+        return now_ms - (newest_ms if newest_ms <= now_ms else self.modified_ms())
 
     def _read_small(self, suffix: str) -> bytes:
         path = self.path(suffix)

@@ -323,10 +323,15 @@ class MemoryFiles:
             return file.size()
 
     def modified_ms(self, path: str) -> int:
-        return self._names[path].modified_ms
+        return self._inode_of(path).modified_ms
 
     def set_modified_ms(self, path: str, modified_ms: int) -> None:
-        self._names[path].modified_ms = modified_ms
+        self._inode_of(path).modified_ms = modified_ms
+
+    def _inode_of(self, path: str) -> _Inode:
+        if path not in self._names:
+            raise StorageError(f"can't look at {path}: no such file")
+        return self._names[path]
 
     def replace(self, path: str, content: bytes) -> None:
         self.enter("write", path)
