@@ -9,9 +9,10 @@ from contextlib import suppress
 from typing import Final
 
 from raftlog.core.log.producers import ProducerStates
-from raftlog.errors import FilesHeld, KafkaStorageError, StorageError
+from raftlog.errors import CorruptMessage, FilesHeld, KafkaStorageError, StorageError
 from raftlog.ids import Offset
 from raftlog.slices import at_once, in_slices
+from raftlog.storage.damage.ranges import DamagedRange
 from raftlog.storage.log_state import LogState
 from raftlog.storage.markers import end_marker
 from raftlog.storage.scanning import Scan, read_warm
@@ -130,9 +131,15 @@ class LogCuts(LogState):
         for segment, segment_end in self.segments.with_ends(self.log_end_offset):
             if segment_end <= start_offset:
                 continue
-            for header, batch in segment.batches_from(start_offset):
-                if header.producer_id >= 0 and header.base_offset >= start_offset:
-                    producers.update(header, base_offset=header.base_offset, now_ms=now_ms, marker=end_marker(header, batch))
+            try:
+                for header, batch in segment.batches_from(start_offset):
+                    if header.producer_id >= 0 and header.base_offset >= start_offset:
+                        producers.update(header, base_offset=header.base_offset, now_ms=now_ms, marker=end_marker(header, batch))
+            except (StorageError, CorruptMessage) as error:
+                self.damage.add(DamagedRange(start_offset=segment.base_offset, end_offset=segment_end, reason=str(error)))
+        if any(found.end_offset > start_offset for found in self.damage.ranges):
+            self.damage.replay_from(start_offset)  # The repair reads them again.
+            self.on_damage(self.topic_partition)
         return producers
 
     def delete_old_segments(self, now_ms: int, high_watermark: Offset) -> int:

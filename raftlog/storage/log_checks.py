@@ -36,9 +36,11 @@ from raftlog.storage.damage.ranges import DamagedRange
 from raftlog.storage.damage.segment_reader import Pace, SegmentReader
 from raftlog.storage.indexes import OffsetIndex, TimeIndex
 from raftlog.storage.log_state import LogState
+from raftlog.storage.scanning import Scan
 from raftlog.storage.segment import Segment
 from raftlog.storage.segment_checksums import Layout
 from raftlog.storage.segment_files import INDEX_SUFFIX, TIME_INDEX_SUFFIX
+from raftlog.storage.steps import run_blocking
 
 GAPS_TRUSTED_MS: Final = 60_000  # After an inspection. A reader needs one for each segment, not for each read.
 
@@ -127,6 +129,24 @@ class LogChecks(LogState):
         checked_ms = segment.gaps_checked_ms
         if checked_ms is None or self._clock.monotonic_ms() - checked_ms > GAPS_TRUSTED_MS:
             await self.require_intact(segment)
+
+    def check_cut(self, offset: Offset) -> None:
+        """Check the few batches in which a cut at `offset` finds its place. Raises RecordsDamaged, KafkaStorageError. May block.
+
+        Otherwise the log would be cut at the damage, and would lose committed records while it is in sync.
+        """
+        segment = self.segments.holding(offset)
+        if not segment.base_offset < offset < self.log_end_offset:
+            return
+        try:
+            scan = Scan(run_blocking(segment, segment.start_for(offset - 1)), segment.size_bytes, crc=True)
+            while (wanted := scan.wanted()) is not None:
+                if any(header.end_offset >= offset for _, header, _ in scan.feed(segment.file.read_at(*wanted))):
+                    return
+        except StorageError as error:
+            raise self.suspect(offset, str(error)) from error
+        if scan.problem is not None:
+            raise self.suspect(offset, scan.problem)
 
     # --- whole segments ---
 

@@ -215,10 +215,11 @@ class Segment(CheckedSegment):
         """Find the largest timestamp: that of the last index entry or of a batch after it."""
         self.max_timestamp_ms, self.max_timestamp_offset = self.time_index.last_entry
         self._is_newest_known, self._is_newest_checked = True, False
-        position = run_blocking(self, self.start_for(self.max_timestamp_offset)) if len(self.time_index) else 0
-        scan = Scan(position, self.size_bytes, crc=False)
-        while (wanted := scan.wanted()) is not None:
-            self._see_timestamps(scan.feed(self.file.read_at(*wanted)))
+        with suppress(StorageError):  # `check_newest` reads these batches again, and reports a bad block.
+            position = run_blocking(self, self.start_for(self.max_timestamp_offset)) if len(self.time_index) else 0
+            scan = Scan(position, self.size_bytes, crc=False)
+            while (wanted := scan.wanted()) is not None:
+                self._see_timestamps(scan.feed(self.file.read_at(*wanted)))
 
     def _see_timestamps(self, found: list[Found]) -> None:
         for _, header, _ in found:

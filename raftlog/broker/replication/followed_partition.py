@@ -101,6 +101,7 @@ class FollowedPartition:
         log, following = self.partition.log, self.partition.following
         assert following is not None
         log.require_free(offset)
+        log.check_cut(offset)
         log.truncate_to(offset)
         if log.log_end_offset < following.high_watermark:
             self.partition.rewound()

@@ -24,6 +24,7 @@ from raftlog.errors import (
     InvalidRecord,
     KafkaStorageError,
     RaftlogError,
+    RecordsDamaged,
     StorageError,
     UnsupportedForMessageFormat,
 )
@@ -110,6 +111,8 @@ class LeaderResponses:
             self._begin_repair(followed, partial(self._start_at, followed, start.offset))
         except (KafkaStorageError, StorageError) as error:
             self._on_storage_error(partition, error)
+        except RecordsDamaged:  # Those of this replica. It tries again after their repair.
+            self._fetcher.back_off(followed)
         except UnverifiedBatch:
             self._begin_repair(followed, partial(self._verify, followed))
         except (CorruptMessage, InvalidRecord, UnsupportedForMessageFormat) as error:

@@ -28,7 +28,8 @@ from raftlog.errors import (
     FilesHeld,
     InvalidReplicaAssignment,
     KafkaStorageError,
-    OffsetOutOfRange, RecordsDamaged,
+    OffsetOutOfRange,
+    RecordsDamaged,
     StorageError,
     error_for,
 )
