@@ -85,7 +85,9 @@ def _placed(candidate: _Candidate, following: _Candidate | None, next_offset: Of
 
     following_offset = expected.end_offset if following is None else following.batch.header.base_offset
     fills_the_space = next_offset + header.last_offset_delta + 1 == following_offset
-    if fills_the_space and following_offset <= end_offset_max:
+    # After a crash, the probable end may be among the damaged batches before this one.
+    is_guess = following is None and not expected.is_end_known and candidate.follows_damage
+    if fills_the_space and not is_guess and following_offset <= end_offset_max:
         return _corrected(candidate.batch, header._replace(base_offset=next_offset))
 
     # If the following batch is behind this one's predecessor, too, then that batch is the wrong one.
