@@ -4,16 +4,15 @@ from __future__ import annotations
 
 import asyncio
 from bisect import bisect_right
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Final
 
 from raftlog.core.log.producers import ProducerStates
-from raftlog.errors import CorruptMessage, FilesHeld, KafkaStorageError, StorageError
+from raftlog.errors import CorruptMessage, FilesHeld, KafkaStorageError, RecordsDamaged, StorageError
 from raftlog.ids import Offset
 from raftlog.slices import at_once, in_slices
-from raftlog.storage.damage.ranges import DamagedRange
-from raftlog.storage.log_state import LogState
+from raftlog.storage.log_checks import LogChecks
 from raftlog.storage.markers import end_marker
 from raftlog.storage.scanning import Scan, read_warm
 from raftlog.storage.segment import Segment
@@ -22,7 +21,7 @@ from raftlog.storage.steps import run_cold
 REREAD_AT_ONCE_BYTES_MAX: Final = 256 * 1024  # The producers of a log of this size are read in one turn of the event loop.
 
 
-class LogCuts(LogState):
+class LogCuts(LogChecks):
     """The methods of a log that remove records."""
 
     _prepared: tuple[Offset, int, ProducerStates] | None = None  # An offset, `segments.changes`, and the producers as of that offset.
@@ -41,7 +40,7 @@ class LogCuts(LogState):
         """Read the producers as of `offset` in slices, if `truncate_to` needs them. It reads them itself if this fails or segments change."""
         changes = self.segments.changes
         if self.needs_preparation(offset) and self._prepared_for(offset) is None:
-            with suppress(StorageError):
+            with suppress(StorageError, RecordsDamaged):
                 producers = await self._producers_at(offset)
                 self._prepared = None if producers is None else (offset, changes, producers)
 
@@ -49,7 +48,10 @@ class LogCuts(LogState):
         return self._prepared[2] if self._prepared is not None and self._prepared[:2] == (offset, self.segments.changes) else None
 
     async def _producers_at(self, offset: Offset) -> ProducerStates | None:
-        """Return the producers of the batches that end at or below `offset`, or None if the log was changed or closed meanwhile."""
+        """Return the producers of the batches that end at or below `offset`, or None if the log was changed or closed meanwhile.
+
+        Raises RecordsDamaged, KafkaStorageError, StorageError.
+        """
         changes, now_ms = self.segments.changes, self._clock.expiry_ms()
 
         def is_changed() -> bool:
@@ -57,24 +59,35 @@ class LogCuts(LogState):
 
         producers, start_offset = await in_slices(self._snapshots.read(now_ms=now_ms, offset_max=offset))
         for segment, segment_end in self.segments.with_ends(self.log_end_offset):
-            if segment_end <= start_offset:
+            offsets = range(max(segment.base_offset, start_offset), min(segment_end, offset))
+            if not offsets:
                 continue
+            self.damage.require_open(offsets, self.topic_partition)
             await self.segments.load_indexes(segment)
             if is_changed():
                 return None
-            scan = Scan(await run_cold(segment, segment.start_for(start_offset)), segment.size_bytes, crc=False)
+            try:
+                problem = await self._add_producers(producers, segment, offsets, is_changed)
+            except (StorageError, CorruptMessage) as error:
+                problem = str(error)
             if is_changed():
                 return None
-            while (wanted := scan.wanted()) is not None:
-                for _, header, batch in scan.feed(await read_warm(segment.file, *wanted)):
-                    if header.end_offset > offset:
-                        return producers
-                    if header.producer_id >= 0 and header.base_offset >= start_offset:
-                        producers.update(header, base_offset=header.base_offset, now_ms=now_ms, marker=end_marker(header, batch))
-                await asyncio.sleep(0)
-                if is_changed():
-                    return None
+            if problem is not None:
+                raise self.suspect(segment.base_offset, problem)
         return producers
+
+    async def _add_producers(self, producers: ProducerStates, segment: Segment, offsets: range, is_changed: Callable[[], bool]) -> str | None:
+        """Replay the batches of a segment that are within `offsets`. Return what is wrong with them, or None."""
+        now_ms = self._clock.expiry_ms()
+        scan = Scan(await run_cold(segment, segment.start_for(offsets.start)), segment.size_bytes, crc=True)
+        while not is_changed() and (wanted := scan.wanted()) is not None:
+            for _, header, batch in scan.feed(await read_warm(segment.file, *wanted)):
+                if header.end_offset > offsets.stop:
+                    return None
+                if header.producer_id >= 0 and header.base_offset >= offsets.start:
+                    producers.update(header, base_offset=header.base_offset, now_ms=now_ms, marker=end_marker(header, batch))
+            await asyncio.sleep(0)
+        return scan.problem
 
     def truncate_to(self, offset: Offset) -> None:
         """Cut all batches that reach `offset` or beyond; the end is at or below `offset` afterwards. Raises KafkaStorageError.
@@ -136,7 +149,7 @@ class LogCuts(LogState):
                     if header.producer_id >= 0 and header.base_offset >= start_offset:
                         producers.update(header, base_offset=header.base_offset, now_ms=now_ms, marker=end_marker(header, batch))
             except (StorageError, CorruptMessage) as error:
-                self.damage.add(DamagedRange(start_offset=segment.base_offset, end_offset=segment_end, reason=str(error)))
+                self.suspect(segment.base_offset, str(error))
         if any(found.end_offset > start_offset for found in self.damage.ranges):
             self.damage.replay_from(start_offset)  # The repair reads them again.
             self.on_damage(self.topic_partition)

@@ -95,6 +95,12 @@ class LogDamage:
                 return min(end_offset, found.start_offset)
         return end_offset
 
+    def require_open(self, offsets: range, log_name: object) -> None:
+        """Raise RecordsDamaged if any of these offsets is closed."""
+        for found in self.ranges:
+            if found.overlaps(offsets):
+                raise self.error_for(range(found.start_offset, found.end_offset), found.reason, log_name)
+
     def error_for(self, offsets: range, reason: str, log_name: object) -> RecordsDamaged:
         error = RecordsLost if self.has_no_copy else RecordsDamaged
         return error(f"offsets {offsets.start} to {offsets.stop - 1} of {log_name} are damaged: {reason}")

@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable
 import pytest
 
 from raftlog.core.log.producers import ProducerStates
-from raftlog.errors import CorruptMessage, KafkaStorageError, StorageError
+from raftlog.errors import CorruptMessage, KafkaStorageError, RecordsDamaged, StorageError
 from raftlog.protocol.batches import iterate_batches
 from raftlog.protocol.checksum import crc32c
 from raftlog.slices import at_once
@@ -52,7 +52,7 @@ async def after_each_power_loss(prepare: Callable[[MemoryFiles], Awaitable[Log]]
                     raise StorageError("no power")
 
             files.on_operation = fail
-            with contextlib.suppress(StorageError, KafkaStorageError):
+            with contextlib.suppress(StorageError, KafkaStorageError, RecordsDamaged):
                 await work(log)
                 is_done = True
             files.on_operation = None
