@@ -13,7 +13,7 @@ from raftlog.core.tiering.segments import RemoteName, RemotePartition, RemoteSeg
 from raftlog.core.tiering.status import Stored
 from raftlog.core.tiering.waiting import Waiting
 from raftlog.environment import Clock
-from raftlog.ids import Offset
+from raftlog.ids import NO_LEADER_EPOCH, LeaderEpoch, Offset
 from raftlog.storage.extracts import Extract
 from raftlog.storage.log import Log
 
@@ -49,6 +49,7 @@ class Tier:
 
     async def update(self, catalog: Catalog) -> None:
         """Find the end of the segments that follow each other from the local start on, and that this log has as a whole."""
+        await self._recall_epochs(catalog.of(self.name))
         while True:
             remote, log = catalog.of(self.name), self.partition.log
             if self._basis != self._state(remote) or self.copied_end < log.log_start_offset:
@@ -59,6 +60,32 @@ class Tier:
                     return
                 self.copied_end = part.end_offset
             await asyncio.sleep(0)
+
+    async def _recall_epochs(self, remote: RemotePartition) -> None:
+        """Take the leader epochs of the archived records from their segments, if the log has lost them.
+
+        A damaged `leader-epoch-checkpoint` is built again from the local batches only. A restore would begin with these.
+        """
+        log = self.partition.log
+        known_offset = log.epochs.start_offset
+        if known_offset is None or known_offset <= log.earliest_offset:
+            return
+        older: list[tuple[LeaderEpoch, Offset]] = []
+        end_offset = log.earliest_offset
+        for number, part in enumerate(remote.parts_from(end_offset, log.epochs, end_offset=known_offset), 1):
+            older.append((part.segment.epoch_at(part.start_offset), part.start_offset))
+            older += ((epoch, offset) for epoch, offset in part.segment.epochs if part.start_offset < offset < part.end_offset)
+            end_offset = part.end_offset
+            if number % PARTS_PER_SLICE == 0:
+                await asyncio.sleep(0)
+        if end_offset != known_offset or log.epochs.start_offset != known_offset:
+            return
+        known = log.epochs.entries()
+        log.epochs.clear()
+        for epoch, offset in (*older, *known):
+            if epoch != NO_LEADER_EPOCH:
+                log.epochs.assign(epoch, offset)
+        log.epochs.truncate_from_start(log.earliest_offset)
 
     def is_current(self, catalog: Catalog) -> bool:
         """Return True if nothing has happened since the last `update` that could move `copied_end` back."""

@@ -34,6 +34,11 @@ class EpochCache:
         """The last leader epoch, or NO_LEADER_EPOCH."""
         return self._epochs[-1] if self._epochs else NO_LEADER_EPOCH
 
+    @property
+    def start_offset(self) -> Offset | None:
+        """Where the first leader epoch begins, or None."""
+        return self._starts[0] if self._starts else None
+
     def assign(self, epoch: LeaderEpoch, start_offset: Offset) -> None:
         """Add that `epoch` begins at `start_offset`, and remove entries that contradict it."""
         assert epoch >= 0 and start_offset >= 0
