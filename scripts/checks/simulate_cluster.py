@@ -60,6 +60,7 @@ class Totals:
 def name_of(outcome: Outcome) -> str:
     plan = outcome.plan
     options = {"--operator": isinstance(plan, OperatorPlan), "--tiered": plan.local_bytes is not None, "--windows": plan.windows}
+    options["--damage"] = plan.damage
     return " ".join([f"seed {plan.seed}", *(option for option, is_set in options.items() if is_set)])
 
 
@@ -78,6 +79,11 @@ def main() -> int:
         "--faults-until", type=float, default=FAULTS_UNTIL_S, metavar="S", help=f"virtual seconds of faults (default {FAULTS_UNTIL_S:g})"
     )
     parser.add_argument("--operator", action=argparse.BooleanOptionalAction, help="only the runs with an operator, or only the others")
+    parser.add_argument(
+        "--damage",
+        action=argparse.BooleanOptionalAction,
+        help="damage stored files in all runs without an operator, or in none (default: in half of them)",
+    )
     parser.add_argument("--tiered", action="store_true", help="the topics are tiered, and their store fails, too")
     parser.add_argument("--windows", action="store_true", help="files follow the rules of Windows, and a virus scanner holds them briefly")
     parser.add_argument("--trace", action="store_true", help="print the trace of each run")
@@ -115,7 +121,10 @@ def run_seeds(arguments: argparse.Namespace) -> int:
 def _outcomes(arguments: argparse.Namespace) -> Iterator[Outcome]:
     """Yield the outcomes in the order of the seeds."""
     kinds = (False, True) if arguments.operator is None else (arguments.operator,)
-    runs = {True: partial(operating.simulate, is_tiered=arguments.tiered), False: partial(tiering.simulate if arguments.tiered else simulate)}
+    runs = {
+        True: partial(operating.simulate, is_tiered=arguments.tiered),
+        False: partial(tiering.simulate if arguments.tiered else simulate, damage=arguments.damage),
+    }
     tasks = (
         partial(runs[kind], seed, faults_until_s=arguments.faults_until, windows=arguments.windows) for seed in _seeds(arguments) for kind in kinds
     )

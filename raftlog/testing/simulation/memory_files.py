@@ -28,7 +28,7 @@ OperationHook = Callable[[str, str], None]
 class _Inode:
     """The content of a file: the current one, the synced one, and the writes between them."""
 
-    __slots__ = ("content", "durable", "lent_bytes", "modified_ms", "reserved_bytes", "writes")
+    __slots__ = ("content", "durable", "lent_bytes", "modified_ms", "reserved_bytes", "unreadable", "writes")
 
     def __init__(self) -> None:
         self.content = bytearray()
@@ -36,7 +36,16 @@ class _Inode:
         self.lent_bytes = 0  # Where the last range ends that was lent.
         self.modified_ms = 0
         self.reserved_bytes = 0  # May be more than the content.
+        self.unreadable = range(0)  # A bad block. As on a disk, it works again when it is written or freed.
         self.writes: list[tuple[int, bytes | None]] = []  # (offset, data), or (size, None) for a truncation.
+
+    def read(self, offset: int, size_bytes: int, path: str) -> bytes:
+        if self.unreadable and self.is_unreadable(offset, size_bytes):
+            raise StorageError(f"can't read {path}: input/output error")
+        return bytes(self.content[offset : offset + size_bytes])
+
+    def is_unreadable(self, offset: int, size_bytes: int) -> bool:
+        return offset < self.unreadable.stop and self.unreadable.start < offset + size_bytes
 
     def sync(self) -> None:
         for offset, data in self.writes:
@@ -107,11 +116,13 @@ class MemoryFile:
         data = b"".join(buffers)  # A disk does not see where one buffer ends: a batch's header shares its sector with what follows.
         if offset < inode.lent_bytes:
             assert data.startswith(inode.content[offset : min(offset + len(data), inode.lent_bytes)]), f"bytes in flight are changed in {self._path}"
+        if inode.unreadable and inode.is_unreadable(offset, len(data)):
+            inode.unreadable = range(0)
         _write(inode.content, offset, data)
         inode.writes.append((offset, data))
 
     def read_at(self, offset: int, size_bytes: int) -> bytes:
-        return bytes(self._enter("read").content[offset : offset + size_bytes])
+        return self._enter("read").read(offset, size_bytes, self._path)
 
     def read_at_cached(self, offset: int, size_bytes: int) -> bytes | None:
         return self.read_at(offset, size_bytes)
@@ -141,6 +152,7 @@ class MemoryFile:
         assert size_bytes >= inode.lent_bytes, f"bytes in flight are cut off {self._path}"
         _resize(inode.content, size_bytes)
         inode.reserved_bytes = 0
+        inode.unreadable = range(inode.unreadable.start, min(inode.unreadable.stop, size_bytes))
         inode.writes.append((size_bytes, None))
 
     def reserve(self, size_bytes: int) -> None:
@@ -316,7 +328,8 @@ class MemoryFiles:
         self.enter("read", path)
         if path not in self._names:
             raise StorageError(f"can't read {path}: no such file")
-        return bytes(self._names[path].content)
+        inode = self._names[path]
+        return inode.read(0, len(inode.content), path)
 
     def size(self, path: str) -> int:
         with closing(self.open(path)) as file:

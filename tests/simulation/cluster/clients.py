@@ -79,6 +79,12 @@ class Oracle(Protocol):
     def mark(self, topic: str, partition: int) -> int:
         """Return the highest high watermark that any node has shown so far."""
 
+    def judge_of_fetch(self, port: int, topic: str, partition: int, offset: int) -> Callable[[bytes], bool]:
+        """Return a function that tells whether the records of a fetch that begins now may be used.
+
+        Nodes send stored batches unchecked. From a damaged replica, a careful client takes only those with the right CRCs and offsets.
+        """
+
     def runs(self, port: int) -> bool:
         """True if the node at `port` is running."""
 
@@ -144,6 +150,16 @@ class Client:
         connection = await self.connection(port)
         version = VERSION[ApiKey(api_key)] if version is None else version
         return await connection.request(api_key, fields, version=version, timeout_ms=timeout_ms)
+
+    async def ask_for_records(self, port: int, fields: dict[str, Any]) -> Fields:
+        """Fetch from one partition, and return its part of the response. Raises PeerUnreachable, and Refused if the records are damaged."""
+        [topic] = fields["topics"]
+        [target] = topic["partitions"]
+        is_usable = self.oracle.judge_of_fetch(port, topic["topic"], target["partition"], target["fetch_offset"])
+        found: Fields = (await self.ask(port, ApiKey.FETCH, fields)).responses[0].partitions[0]
+        if found.error_code == ErrorCode.none and not is_usable(bytes(found.records or b"")):
+            raise Refused(f"the records of {topic['topic']} are damaged")
+        return found
 
     async def ask_anyone(self, api_key: int, fields: dict[str, Any], *, timeout_ms: int = REQUEST_MS_MAX) -> Fields:
         ports = list(self._bootstrap())
@@ -438,8 +454,7 @@ class Consumer(Client):
             "topics": [{"topic": self.topic, "partitions": [target]}],
             "rack_id": rack,
         }
-        answer = await self.ask(port, ApiKey.FETCH, fields)
-        found = answer.responses[0].partitions[0]
+        found = await self.ask_for_records(port, fields)
         if found.error_code != ErrorCode.none:
             refusal = OutOfRange if found.error_code == ErrorCode.offset_out_of_range else Refused
             raise refusal(f"fetch of {self.name}: {found.error_code!r}")

@@ -100,6 +100,7 @@ class FragileCluster(SimulatedCluster):
             disk.on_operation = partial(self._look, node_id)
         self.disk_faults: dict[int, DiskFault | CrashPoint] = {}
         self.connections_max: int | None = None  # For each node that starts from now on.
+        self.own_settings: dict[int, dict[str, Any]] = {}  # Fields of Settings, for the next starts of single nodes.
         self.failures: list[str] = []
         self.on_image: Callable[[int, MetadataImage], None] = lambda _node_id, _image: None
         self._ends: list[asyncio.Task[None]] = []
@@ -256,7 +257,7 @@ class FragileCluster(SimulatedCluster):
             raise StorageError(f"can't {operation} {path}: {BROKEN}")
 
     def _settings_of(self, node_id: int) -> Settings:
-        settings = super()._settings_of(node_id)
+        settings = dataclasses.replace(super()._settings_of(node_id), **self.own_settings.get(node_id, {}))
         if self._machines:
             settings = dataclasses.replace(settings, broker_machine=f"machine-{self.machine_of(node_id)}", broker_rack=None)
         return dataclasses.replace(settings, log_dirs=(*settings.log_dirs, second_disk(node_id))) if self._has_second_disks else settings

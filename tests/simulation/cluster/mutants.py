@@ -65,6 +65,7 @@ from tests.simulation.cluster import (
     transaction_mutants,  # noqa: F401 - registers its own bugs
     windows_mutants,  # noqa: F401 - registers its own bugs
 )
+from tests.simulation.cluster.damage import mutants as damage_mutants  # noqa: F401 - registers its own bugs
 from tests.simulation.cluster.flush_mark_runs import WrongMark, run_marks
 from tests.simulation.cluster.machine_runs import run_machines
 from tests.simulation.cluster.operating import losses
@@ -123,7 +124,7 @@ def hunt(planted: Mutant, *, first: int = 1, seeds_max: int = SEEDS_MAX, faults_
 
 def _run(planted: Mutant, seed: int, faults_until_s: float) -> Outcome:
     if planted.needs_tiering:
-        return tiering.simulate(seed, faults_until_s=faults_until_s)
+        return tiering.simulate(seed, faults_until_s=faults_until_s, damage=False)
     if planted.own_run is not None:
         return planted.own_run(seed)
     if planted.needs_machines:
@@ -344,10 +345,10 @@ def producers_lost_at_restart() -> Any:
 
 @mutant("followers keep no producer states")
 def producers_unknown_to_followers() -> Any:
-    def wrong(right: Any, self: Any, records: Any) -> Any:
+    def wrong(right: Any, self: Any, records: Any, **options: Any) -> Any:
         known, self.producers = self.producers, ProducerStates()
         try:
-            return right(self, records)
+            return right(self, records, **options)
         finally:
             self.producers = known
 

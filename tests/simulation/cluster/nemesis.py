@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import math
+import random
 from collections.abc import Awaitable, Callable
 from typing import Final
 
@@ -13,6 +14,8 @@ from raftlog.testing.simulation.memory_store import StoreFault
 from raftlog.testing.simulation.nemesis import Link, both_ways, reversed_links
 from raftlog.testing.simulation.schedule import Fault, Plan
 from tests.simulation.cluster import hung_disks
+from tests.simulation.cluster.damage import plans as damage
+from tests.simulation.cluster.damage.wounds import Wounds
 from tests.simulation.cluster.fragile import DiskFault, FragileCluster, of_all, of_metadata, second_disk, swaps, writes_of_metadata
 from tests.simulation.cluster.logged import BROKEN, FULL
 from tests.simulation.cluster.plans import DAY_MS
@@ -46,6 +49,8 @@ HARMLESS: Final = frozenset(  # Faults in which no process ends.
         "connections stall",
         "pause",
         "pause leader",
+        damage.WHILE_RUNNING,
+        damage.OF_TWO,
         "clock jump",
         "wrong clock",
         *STORE_FAULTS,
@@ -61,6 +66,7 @@ class Nemesis(nemesis.Nemesis):
     def __init__(self, cluster: FragileCluster, plan: Plan) -> None:
         super().__init__(cluster, plan)
         self._deadly = 0  # How many faults are active that may end a process.
+        self.wounds = Wounds(cluster, self.kinds)
         self._acts |= {
             "crash at a write": self._crash_at_a_write,
             "acknowledged and forgotten": self._crash_after_acknowledging,
@@ -84,6 +90,7 @@ class Nemesis(nemesis.Nemesis):
             "wrong clock": self._set_wrong_clock,
             "wrong clock at a start": self._start_with_wrong_clock,
             "one disk fails": self._break_one_disk,
+            **dict.fromkeys(damage.KINDS, self._damage),
             **dict.fromkeys(STORE_FAULTS, self._break_store),
         }
 
@@ -296,6 +303,20 @@ class Nemesis(nemesis.Nemesis):
         self._cluster.note(f"the second disk of node {node_id} is repaired")
         await self._cluster.kill(node_id)
         self._start([node_id])
+
+    async def _damage(self, fault: Fault) -> None:
+        """Damage files of a node, whatever it is doing, or end its process first."""
+        node_id = fault.nodes[0]
+        is_stopped = fault.kind in (damage.AFTER_A_STOP, damage.AFTER_A_KILL)
+        if is_stopped and not self._cluster.is_ready(node_id):
+            return
+        self._begin(fault)
+        if is_stopped:
+            await (self._cluster.stop if fault.kind == damage.AFTER_A_STOP else self._cluster.kill)(node_id)
+        self.wounds.strike(fault.nodes, random.Random(fault.measure))
+        if is_stopped:
+            await asyncio.sleep(fault.for_s)
+            self._start(fault.nodes)
 
     async def _break_store(self, fault: Fault) -> None:
         """Let all requests meet a fault, or some. It ends an earlier fault, and its end ends a later one."""

@@ -72,6 +72,8 @@ class Plan(schedule.Plan):
     moves: bool = False  # True if partitions are reassigned.
     transactions: bool = False  # True if clients write and copy records in transactions.
     disks: bool = False  # True if each node has two log directories.
+    damage: bool = False  # True if stored files are damaged.
+    scrub_ms: int | None = None  # `log.scrub.interval.ms`. None: the default, with which no run sees a scrub before its end.
     durable: bool = False  # True if records are on disk before they are acknowledged.
     permissions: bool = False  # True if the nodes have an authorizer, and a user's permissions change.
     sharing: bool = False  # True if workers of a share group take jobs.

@@ -9,7 +9,7 @@ import hashlib
 import random
 import uuid
 from collections import Counter
-from collections.abc import Coroutine, Iterator
+from collections.abc import Callable, Coroutine, Iterator
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -27,6 +27,11 @@ from tests.simulation.cluster.clocks import ClockWatch
 from tests.simulation.cluster.configs import Configurer
 from tests.simulation.cluster.consumers import ConsumerMember
 from tests.simulation.cluster.copies import Copying
+from tests.simulation.cluster.damage import plans as damage_plans
+from tests.simulation.cluster.damage import stored
+from tests.simulation.cluster.damage.consent import give_consent
+from tests.simulation.cluster.damage.watch import DamageWatch
+from tests.simulation.cluster.damage.wounds import Wounds
 from tests.simulation.cluster.deletions import CONFIGS as TRIMMED_CONFIGS
 from tests.simulation.cluster.deletions import TOPIC as TRIMMED
 from tests.simulation.cluster.deletions import Deleter, LogStarts, TrimmedReader
@@ -83,8 +88,9 @@ class Outcome:
         return hashlib.sha256("\n".join(self.trace).encode()).hexdigest()
 
 
-def simulate(seed: int, *, faults_until_s: float = FAULTS_UNTIL_S, windows: bool = False) -> Outcome:
-    return run_plan(plan(seed, until_s=faults_until_s, windows=windows))
+def simulate(seed: int, *, faults_until_s: float = FAULTS_UNTIL_S, windows: bool = False, damage: bool | None = None) -> Outcome:
+    """If `damage` is None, the seed decides whether files are damaged."""
+    return run_plan(damage_plans.with_scrubs(plan(seed, until_s=faults_until_s, windows=windows), damage=damage))
 
 
 def run_plan(plan: Plan) -> Outcome:
@@ -133,12 +139,15 @@ class Run:
         loop = asyncio.get_running_loop()
         settings = (permissions.SETTINGS if self._plan.permissions else {}) | (DURABLE if self._plan.durable else {})
         settings |= {"min.insync.replicas": str(self._plan.min_isr)} | (share_workers.SETTINGS if self._plan.sharing else {})
+        settings |= damage_plans.settings_of(self._plan)
         settings |= self.settings
         shape = {"nodes": self._plan.nodes, "voters": self._plan.voters, "windows": self._plan.windows, "machines": self._plan.machines}
         self._cluster = FragileCluster(**shape, seed=self._plan.seed, drifts=self._plan.drifts, settings=settings, has_second_disks=self._plan.disks)
         self._recorder = Recorder(loop)
-        self._oracle = _Oracle(self._cluster)
         self._nemesis = Nemesis(self._cluster, self._plan)
+        self._wounds = self._nemesis.wounds
+        self._damage = DamageWatch(self._cluster, self._wounds)
+        self._oracle = _Oracle(self._cluster, self._wounds)
         self._starts = LogStarts(self._cluster, self._recorder)
         watch = Watch(self._cluster)
         self._permissions = Permissions(self._cluster)
@@ -146,8 +155,9 @@ class Run:
         try:
             with (
                 _collecting_rarely(),
-                logged.watching(self._cluster.failures.append),
-                standbys.watching(self._cluster.failures.append),
+                logged.watching(self._damage.report_error),
+                self._damage.watching(),
+                standbys.watching(self._cluster.failures.append, is_damaged=self._wounds.is_damaged),
                 turns.watching(self._cluster.failures.append),
                 timeouts.watching(self._cluster.failures.append),
                 around(RequestContext, "__init__", permissions.as_guest),
@@ -234,9 +244,14 @@ class Run:
 
     async def _run_faults(self) -> None:
         """Run the plan's faults and wait for the cluster to recover. Then clients finish quickly: an idle cluster costs CPU time, too."""
-        await self._nemesis.run()
-        async with asyncio.timeout(RECOVERY_S_MAX):
-            await self._cluster.wait_until_whole()
+        with contextlib.ExitStack() as stack:
+            if self._plan.damage:
+                consent = give_consent(self._cluster, self._wounds, Admin(*self._client("operator")))
+                stack.callback(self._cluster.loop.create_task(consent).cancel)
+            await self._nemesis.run()
+            async with asyncio.timeout(RECOVERY_S_MAX):
+                await self._cluster.wait_until_whole()
+        await self._damage.scrub()
         self._tempo.is_over = True
 
     def _workload(self, until_s: float) -> list[Coroutine[Any, Any, None]]:
@@ -321,9 +336,28 @@ class Run:
 class _Oracle:
     """Implements `clients.Oracle`."""
 
-    def __init__(self, cluster: FragileCluster) -> None:
+    def __init__(self, cluster: FragileCluster, wounds: Wounds) -> None:
         self._cluster = cluster
+        self._wounds = wounds
         self._marks: dict[TopicPartition, int] = {}
+
+    def judge_of_fetch(self, port: int, topic: str, partition: int, offset: int) -> Callable[[bytes], bool]:
+        name, node_id = TopicPartition(topic, partition), self._cluster.node_at(port)
+        could_mislead = self._wounds.can_mislead(name, node_id)
+        wound_count = len(self._wounds.of(name, node_id))
+
+        def is_usable(content: bytes) -> bool:
+            wounds = self._wounds.of(name, node_id)
+            if not wounds:
+                return True  # So anything wrong is a problem.
+            batches = stored.batches_in(content)
+            if any(batch.is_placeholder for batch in batches) and name not in self._wounds.given_up:
+                self._cluster.failures.append(f"missing records skipped: node {node_id} has sent a placeholder of {name} from offset {offset}")
+            if could_mislead or len(wounds) > wound_count:
+                return False
+            return stored.size_of(batches) == len(content) and (self._wounds.is_compacted(name) or stored.is_dense(batches, offset))
+
+        return is_usable
 
     def runs(self, port: int) -> bool:
         return self._cluster.is_ready(self._cluster.node_at(port))

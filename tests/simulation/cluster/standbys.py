@@ -35,8 +35,10 @@ CATCH_UP_S_MAX: Final = 5.0
 
 
 @contextlib.contextmanager
-def watching(report: Callable[[str], None]) -> Iterator[None]:
+def watching(report: Callable[[str], None], *, is_damaged: Callable[[str], bool] = lambda _directory: False) -> Iterator[None]:
     """Check each standby when it has caught up, and when a new coordinator gets its shard.
+
+    A log for whose directory `is_damaged` is true can't be replayed, so it is not compared.
 
     Enter it before `turns.watching`, which must not count the records that the checker replays.
     """
@@ -53,6 +55,8 @@ def watching(report: Callable[[str], None]) -> Iterator[None]:
             report(f"{AHEAD}: {where} is replayed up to {state.end_offset}, its high watermark is {partition.high_watermark}")
         elif is_elected and state.end_offset < end_offset:
             report(f"{BEHIND}: {where} has a coordinator at offset {state.end_offset}, its log ends at {end_offset}")
+        elif is_damaged(partition.log.directory):
+            return
         elif is_elected or epoch != partition.leader_epoch or loop.time() >= compared_s + COMPARE_EVERY_S:
             compared[partition] = (partition.leader_epoch if state.end_offset == partition.log.log_end_offset else epoch), loop.time()
             with contextlib.suppress(StorageError):  # The node was killed, or its disk has failed.

@@ -14,7 +14,6 @@ from raftlog.errors import ErrorCode
 from raftlog.network.peers import PeerUnreachable
 from raftlog.protocol.batches import Record, encode_batch
 from raftlog.protocol.compression import Compression
-from raftlog.protocol.messages import ApiKey
 from tests.simulation.cluster.clients import Client, Gone, Producer, Refused
 from tests.simulation.cluster.records import Seen, committed_in
 from tests.simulation.cluster.transactional import ABORTED_SHARE, TransactionalProducer
@@ -178,8 +177,7 @@ class TableReader(Client):
             "partition_max_bytes": self.chance.choice((100, 1 << 20)),
         }
         fields = {"replica_id": -1, "max_wait": 100, "min_bytes": 1, "max_bytes": 1 << 22, "isolation_level": 1}
-        answer = await self.ask(port, ApiKey.FETCH, {**fields, "topics": [{"topic": TOPIC, "partitions": [target]}]})
-        found = answer.responses[0].partitions[0]
+        found = await self.ask_for_records(port, {**fields, "topics": [{"topic": TOPIC, "partitions": [target]}]})
         if found.error_code != ErrorCode.none:
             raise Refused(f"fetch of {TOPIC}: {found.error_code!r}")
         aborted = [(each.producer_id, each.first_offset) for each in found.aborted_transactions or ()]

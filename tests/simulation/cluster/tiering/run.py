@@ -17,6 +17,7 @@ from tests.simulation.cluster import logged, plans
 from tests.simulation.cluster.checkers import Watch
 from tests.simulation.cluster.clients import EARLIEST, Admin, Client, Gone, OutOfRange, Producer
 from tests.simulation.cluster.copies import ORDERS, PARTITIONS, CommittedConsumer, Inspector, Writer
+from tests.simulation.cluster.damage.plans import with_scrubs
 from tests.simulation.cluster.directory_mover import DirectoryMover
 from tests.simulation.cluster.history import Recorder
 from tests.simulation.cluster.reassigner import Reassigner
@@ -43,8 +44,9 @@ def run_plan(drawn: plans.Plan) -> Outcome:
     return dataclasses.replace(outcome, problems=tuple(problem for problem in outcome.problems if not is_outage(problem)))
 
 
-def simulate(seed: int, *, faults_until_s: float = plans.FAULTS_UNTIL_S, windows: bool = False) -> Outcome:
-    return run_plan(dataclasses.replace(tiered(plans.plan(seed, until_s=faults_until_s, windows=windows)), permissions=False, sharing=False))
+def simulate(seed: int, *, faults_until_s: float = plans.FAULTS_UNTIL_S, windows: bool = False, damage: bool | None = None) -> Outcome:
+    drawn = with_scrubs(tiered(plans.plan(seed, until_s=faults_until_s, windows=windows)), damage=damage)
+    return run_plan(dataclasses.replace(drawn, permissions=False, sharing=False))
 
 
 def is_outage(problem: str) -> bool:
@@ -147,6 +149,8 @@ class TieredRun(Run):
             await admin.create_topic(topic, partitions=PARTITIONS if topic == ORDERS else 1, replicas=3, configs=configs)
         mover = Reassigner(cluster, watch.moves, self._client("mover"), partitions=[*PLACES, *BACKED_UP, METADATA])
         mover.replicas_min = 3  # Otherwise the brokers add replicas to their own topic.
+        tiers.is_damaged = self._wounds.has_damaged
+        self._wounds.before_harm.append(tiers.look)
         watching = loop.create_task(watch.run())
         with tiers.watching():
             self._tempo.begin(loop.time())

@@ -1,0 +1,115 @@
+"""The ways in which a disk damages a file. A harm is drawn first, so that its victims are known before it is done."""
+
+from __future__ import annotations
+
+import random
+from dataclasses import dataclass
+from typing import Final
+
+from raftlog.testing.simulation.memory_files import MemoryFiles
+from tests.simulation.cluster.damage.stored import Batch, size_of
+
+FLIP: Final = "flipped bit"
+ZEROS: Final = "zeroed block"
+CUT: Final = "cut file"
+MISSING: Final = "missing file"
+UNREADABLE: Final = "unreadable block"
+KINDS: Final = (FLIP, ZEROS, CUT, MISSING, UNREADABLE)
+
+BLOCK_BYTES: Final = 128  # The segments are small, too.
+HEADER_BYTES: Final = 61
+RECORDS: Final = "records"
+FIELDS: Final = {
+    "base offset": range(8),
+    "length": range(8, 12),
+    "leader epoch": range(12, 16),
+    "magic": range(16, 17),
+    "crc": range(17, 21),
+    "attributes": range(21, 23),
+    "last offset delta": range(23, 27),
+    "base timestamp": range(27, 35),
+    "max timestamp": range(35, 43),
+    "producer id": range(43, 51),
+    "producer epoch": range(51, 53),
+    "base sequence": range(53, 57),
+    "record count": range(57, 61),
+}
+# Each field, and more often those that the CRC does not cover.
+TARGETS: Final = (*FIELDS, *("base offset", "length", "leader epoch", RECORDS) * 3)
+LOW_BYTE_SHARE: Final = 0.6  # A small change of a number is harder to notice.
+
+
+@dataclass(frozen=True)
+class Harm:
+    kind: str
+    positions: range
+    bit: int = 0
+    field: str = ""  # Of a batch, for a flipped bit.
+
+    def __str__(self) -> str:
+        where = f" in {self.field}" if self.field else ""
+        return f"{self.kind}{where} at bytes {self.positions.start} to {self.positions.stop - 1}"
+
+    def strikes(self, batch: Batch) -> bool:
+        return batch.position < self.positions.stop and self.positions.start < batch.end_position
+
+    def do(self, disk: MemoryFiles, path: str) -> None:
+        """Damage the file, in the page cache and on the disk."""
+        inode = disk._names[path]
+        start, stop = self.positions.start, self.positions.stop
+        if self.kind == MISSING:
+            disk._set_name(path, None)
+        elif self.kind == FLIP:
+            inode.content[start] ^= 1 << self.bit
+        elif self.kind == ZEROS:
+            inode.content[start:stop] = bytes(stop - start)
+        elif self.kind == CUT:
+            del inode.content[start:]
+        else:
+            inode.unreadable = self.positions
+        inode.writes.clear()
+        inode.durable = bytearray(inode.content)
+        inode.lent_bytes = min(inode.lent_bytes, start)
+        write_back(disk, path.rpartition("/")[0], only_names=True)
+
+
+def write_back(disk: MemoryFiles, directory: str, *, only_names: bool = False) -> None:
+    """Bring a directory to disk, as the system may do at any time. No fault of the node strikes here."""
+    hook, disk.on_operation = disk.on_operation, None
+    if only_names:
+        disk.sync_directory(directory)
+    else:
+        disk.sync_tree(directory)
+    disk.on_operation = hook
+
+
+def flip_in(batch: Batch, field: str, chance: random.Random) -> Harm:
+    places = FIELDS.get(field, range(HEADER_BYTES, len(batch.content))) or FIELDS["crc"]
+    place = places[-1] if chance.random() < LOW_BYTE_SHARE else chance.choice(places)
+    position = batch.position + place
+    return Harm(FLIP, range(position, position + 1), chance.randrange(8), field)
+
+
+def of_segment(batches: list[Batch], chance: random.Random) -> Harm:
+    """Draw a harm for a segment with these batches."""
+    kind = chance.choice((*KINDS, FLIP, FLIP, FLIP))
+    batch = chance.choice((batches[0], batches[-1], chance.choice(batches), chance.choice(batches)))
+    if kind == FLIP:
+        return flip_in(batch, chance.choice(TARGETS), chance)
+    if kind == CUT and chance.random() < 0.5:
+        return Harm(CUT, range(batch.position, size_of(batches)))
+    return of_file(size_of(batches), chance, kind=kind)
+
+
+def of_file(size_bytes: int, chance: random.Random, *, kind: str = "") -> Harm:
+    """Draw a harm for a file that is not empty."""
+    kind = kind or chance.choice((*KINDS, FLIP))
+    position = chance.randrange(size_bytes)
+    if kind == FLIP:
+        return Harm(FLIP, range(position, position + 1), chance.randrange(8))
+    if kind == CUT:
+        return Harm(CUT, range(position, size_bytes))
+    if kind == MISSING:
+        return Harm(MISSING, range(size_bytes))
+    start = position - position % BLOCK_BYTES
+    return Harm(kind, range(start, min(start + BLOCK_BYTES, size_bytes)))

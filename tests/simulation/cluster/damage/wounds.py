@@ -1,0 +1,235 @@
+"""Damages files, and remembers what it has done. It never takes the last copy of a committed record.
+
+- Only committed batches are damaged, and only if another replica has them on its disk.
+- No two replicas are damaged at the same offsets. Of a compacted log, only one replica is damaged.
+- A replica does not lose both its batches and the files that would prove that loss.
+"""
+
+from __future__ import annotations
+
+import random
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from raftlog.ids import TopicPartition
+from raftlog.testing.simulation.memory_files import _Inode
+from tests.simulation.cluster.damage import harms, stored
+from tests.simulation.cluster.damage.harms import Harm
+from tests.simulation.cluster.damage.stored import Batch
+from tests.simulation.cluster.fragile import FragileCluster, second_disk
+from tests.simulation.cluster.windows import WindowsMounts
+
+OFFSET_MAX: Final = 2**63 - 1
+SEGMENTS_PER_FAULT: Final = 4  # Tries. Some would take a last copy.
+SIDE_FILES_PER_FAULT: Final = 2
+CHECKPOINT_SHARE: Final = 0.3  # Share of faults that also damage a checkpoint of a log directory.
+
+RECOVERY_POINTS: Final = "recovery-point-offset-checkpoint"
+HIGH_WATERMARKS: Final = "replication-offset-checkpoint"
+LOG_STARTS: Final = "log-start-offset-checkpoint"
+CHECKPOINTS: Final = (RECOVERY_POINTS, HIGH_WATERMARKS, LOG_STARTS, "cleaner-offset-checkpoint", "raftlog-segments-checkpoint")
+DAMAGE_FILE: Final = "raftlog-damage.json"
+PROOFS: Final = (".raftlog-checksums", "leader-epoch-checkpoint")
+SIDE_FILES: Final = (".index", ".timeindex", ".txnindex", ".snapshot", *PROOFS)
+
+
+@dataclass(frozen=True, kw_only=True)
+class Wound:
+    """One harm that was done to one file."""
+
+    node_id: int
+    name: TopicPartition | None  # None for a checkpoint of a log directory.
+    path: str
+    inode: _Inode
+    harm: Harm
+    content: bytes  # Of the file, after the harm.
+    batches: tuple[Batch, ...] = ()  # Those that it has struck, as they were.
+    offsets: range = range(0)  # Those that the replica may lose by it.
+
+    @property
+    def forgeries(self) -> list[bytes]:
+        """Return what the batches have become, where no intact file can have such bytes."""
+        if self.harm.kind != harms.FLIP:
+            return []
+        return [self.content[batch.position : batch.end_position] for batch in self.batches]
+
+
+class Wounds:
+    """`kinds` counts the harms. `before_harm` are called before a segment is damaged."""
+
+    def __init__(self, cluster: FragileCluster, kinds: Counter[str]) -> None:
+        self.all: list[Wound] = []
+        self.forgeries: dict[bytes, Wound] = {}
+        self.outdated: set[tuple[int, TopicPartition]] = set()  # Replicas that a scene has taken from an old copy.
+        self.given_up: set[TopicPartition] = set()  # Partitions whose loss a scene has accepted.
+        self.before_harm: list[Callable[[], object]] = []
+        self._cluster = cluster
+        self._kinds = kinds
+
+    # --- what is damaged ----------------------------------------------------------------------------------------------
+
+    def of(self, name: TopicPartition, node_id: int | None = None) -> list[Wound]:
+        """Return the wounds in the segments of a partition, also those that are healed."""
+        return [wound for wound in self.all if wound.name == name and wound.batches and node_id in (None, wound.node_id)]
+
+    def is_in_place(self, wound: Wound) -> bool:
+        """True if the damaged file has not been replaced, written again or deleted."""
+        inode = self._cluster.disks[wound.node_id]._names.get(wound.path)
+        if wound.harm.kind == harms.MISSING:
+            return inode is None
+        if wound.harm.kind == harms.UNREADABLE:
+            return inode is wound.inode and bool(inode.unreadable)
+        return inode is wound.inode and inode.content.startswith(wound.content)
+
+    def is_damaged(self, directory: str) -> bool:
+        """True if the directory of a partition has a damaged segment, or its node knows that records are missing."""
+        wounds = [wound for wound in self.all if wound.batches and wound.path.startswith(f"{directory}/")]
+        is_known = any(f"{directory}/{DAMAGE_FILE}" in disk._names for disk in self._cluster.disks.values())
+        return is_known or any(map(self.is_in_place, wounds))
+
+    def has_damaged(self, inode: _Inode) -> bool:
+        return any(wound.inode is inode for wound in self.all)
+
+    def is_compacted(self, name: TopicPartition) -> bool:
+        return "compact" in self._cluster.newest.topic_configs(name.topic).get("cleanup.policy", "")
+
+    def can_mislead(self, name: TopicPartition, node_id: int) -> bool:
+        """True if a plain fetch from this replica may have wrong offsets or gaps that no client can notice."""
+        changed = [wound for wound in self.of(name, node_id) if wound.harm.kind in (harms.FLIP, harms.ZEROS) and self.is_in_place(wound)]
+        return any(self.is_compacted(name) or wound.harm.field in ("", "base offset") for wound in changed)
+
+    def _is_open(self, wound: Wound) -> bool:
+        """True unless the replica has the batches again. For a compacted log, that is never known."""
+        assert wound.name is not None
+        return not {batch.content for batch in wound.batches} <= self._intact(wound.node_id, wound.name) or self.is_compacted(wound.name)
+
+    def _intact(self, node_id: int, name: TopicPartition) -> set[bytes]:
+        return {batch.content for _, batches in self.whole_segments(node_id, name) for batch in batches}
+
+    def whole_segments(self, node_id: int, name: TopicPartition) -> Iterator[tuple[str, list[Batch]]]:
+        """Yield the path and the batches of each segment that has some, and was never damaged."""
+        for path, inode in stored.segments_of(self._cluster.disks[node_id], name).items():
+            batches = [] if self.has_damaged(inode) else stored.batches_in(bytes(inode.content))
+            if batches and stored.size_of(batches) == len(inode.content):
+                yield path, batches
+
+    # --- faults -------------------------------------------------------------------------------------------------------
+
+    def strike(self, node_ids: Sequence[int], chance: random.Random) -> None:
+        """Damage some files of these nodes. Several nodes get damage in the same partitions."""
+        topics = sorted(self._cluster.newest.topics.items())
+        names = [
+            TopicPartition(topic_name, number)
+            for topic_name, topic in topics
+            for number, partition in topic.partitions.items()
+            if set(node_ids) <= set(partition.replicas)
+        ]
+        for name in chance.choices(names, k=SEGMENTS_PER_FAULT) if names else ():
+            for node_id in node_ids:
+                self._strike_segment(node_id, name, chance)
+        for _ in range(SIDE_FILES_PER_FAULT):
+            self._strike_side_file(node_ids[0], names, chance)
+        if chance.random() < CHECKPOINT_SHARE:
+            self._strike_checkpoint(node_ids[0], chance)
+
+    def _strike_segment(self, node_id: int, name: TopicPartition, chance: random.Random) -> None:
+        segments = list(self.whole_segments(node_id, name))
+        if not segments or self._lacks_proofs(node_id, name):
+            return
+        path, batches = chance.choice(segments)
+        harm = harms.of_segment(batches, chance)
+        struck = [batch for batch in batches if harm.strikes(batch)]
+        offsets = self._offsets_at_risk(node_id, name, path, struck)
+        others = [wound for wound in self.of(name) if wound.node_id != node_id and self._is_open(wound)]
+        if any(self.is_compacted(name) or _overlap(wound.offsets, offsets) for wound in others):
+            return
+        if self._is_possible(node_id, path, harm) and self._secure_copy(node_id, name, struck):
+            self.harm(node_id, name, path, harm, offsets=offsets)
+
+    def _offsets_at_risk(self, node_id: int, name: TopicPartition, path: str, struck: list[Batch]) -> range:
+        """After a crash, a node cuts its log at damage that a torn write would explain."""
+        disk, directory = self._cluster.disks[node_id], stored.directory_of(path)
+        flushed_offset = min(stored.checkpointed(disk, f"{directory}/{file}", *name) for file in (RECOVERY_POINTS, HIGH_WATERMARKS))
+        end_offset = struck[-1].end_offset
+        return range(struck[0].start_offset, end_offset if end_offset < flushed_offset else OFFSET_MAX)
+
+    def _secure_copy(self, node_id: int, name: TopicPartition, struck: list[Batch]) -> bool:
+        """Bring another replica to disk that has committed these batches. Return False if there is none."""
+        cluster = self._cluster
+        state = cluster.newest.partition(name)
+        assert state is not None
+        for other_id in sorted(set(state.isr) - {node_id}):
+            broker = cluster.nodes[other_id].broker if other_id in cluster.nodes else None
+            hosted = None if broker is None else broker.replicas._hosted.by_name.get(name)
+            if hosted is None or hosted.high_watermark < struck[-1].end_offset:
+                continue
+            if self.is_compacted(name) or {batch.content for batch in struck} <= self._intact(other_id, name):
+                harms.write_back(cluster.disks[other_id], hosted.log.directory)
+                return True
+        return False
+
+    def _strike_side_file(self, node_id: int, names: list[TopicPartition], chance: random.Random) -> None:
+        suffix = chance.choice(SIDE_FILES)
+        disk = self._cluster.disks[node_id]
+        spared = {name for name in names if suffix in PROOFS and any(map(self._is_open, self.of(name, node_id)))}
+        files = [
+            (name, path)
+            for name in names
+            for path, inode in stored.files_of(disk, name).items()
+            if path.endswith(suffix) and inode.content and name not in spared
+        ]
+        if files:
+            name, path = chance.choice(files)
+            self._strike_file(node_id, name, path, chance)
+
+    def _strike_checkpoint(self, node_id: int, chance: random.Random) -> None:
+        path = f"{chance.choice((f'/node-{node_id}', second_disk(node_id)))}/{chance.choice(CHECKPOINTS)}"
+        if path not in self._cluster.disks[node_id]._names:
+            path = f"/node-{node_id}/{stored.name_of(path)}"
+        has_damage = any(wound.node_id == node_id and wound.batches and self.is_in_place(wound) for wound in self.all)
+        if not has_damage:
+            self._strike_file(node_id, None, path, chance)
+
+    def _strike_file(self, node_id: int, name: TopicPartition | None, path: str, chance: random.Random) -> None:
+        inode = self._cluster.disks[node_id]._names.get(path)
+        if inode is None or not inode.content:
+            return
+        harm = harms.of_file(len(inode.content), chance)
+        if self._is_possible(node_id, path, harm):
+            self.harm(node_id, name, path, harm)
+
+    def _lacks_proofs(self, node_id: int, name: TopicPartition) -> bool:
+        proofs = (wound for wound in self.all if wound.name is None or (wound.name == name and wound.path.endswith(PROOFS)))
+        return any(wound.node_id == node_id and self.is_in_place(wound) for wound in proofs)
+
+    def _is_possible(self, node_id: int, path: str, harm: Harm) -> bool:
+        """On Windows, nobody can remove a file that a running node has open."""
+        disk = self._cluster.disks[node_id]
+        is_open = isinstance(disk, WindowsMounts) and node_id in self._cluster.running and disk.opened[disk._names[path]] > 0
+        return harm.kind != harms.MISSING or not is_open
+
+    def harm(self, node_id: int, name: TopicPartition | None, path: str, harm: Harm, *, offsets: range = range(0)) -> None:
+        """Do a harm, whatever it destroys."""
+        disk = self._cluster.disks[node_id]
+        inode = disk._names[path]
+        before = bytes(inode.content)
+        is_segment = path.endswith(".log")
+        if harm.kind == harms.ZEROS and not any(before[harm.positions.start : harm.positions.stop]):
+            return
+        for look in self.before_harm:
+            look()
+
+        harm.do(disk, path)
+        batches = tuple(batch for batch in stored.batches_in(before) if harm.strikes(batch)) if is_segment else ()
+        wound = Wound(node_id=node_id, name=name, path=path, inode=inode, harm=harm, content=bytes(inode.content), batches=batches, offsets=offsets)
+        self.all.append(wound)
+        self.forgeries |= dict.fromkeys(wound.forgeries, wound)
+        self._kinds[f"{harm.kind} in a segment" if is_segment else "damaged side file"] += 1
+        held = f", offsets {batches[0].start_offset} to {batches[-1].end_offset - 1}" if batches else ""
+        self._cluster.note(f"damage on node {node_id}: {path}: {harm}{held}")
+
+
+def _overlap(left: range, right: range) -> bool:
+    return left.start < right.stop and right.start < left.stop
