@@ -84,7 +84,7 @@ COMMANDS: Final[Mapping[str, tuple[str, ...]]] = {
     "profile": ("profile",),
     "doctor": ("doctor",),
     "quorum": ("quorum.command", "quorum.status", "quorum.voters", "quorum.recovery"),
-    "topics": ("topics.command", "topics.changes", "topics.elections", "topics.reassign"),
+    "topics": ("topics.command", "topics.changes", "topics.accept_loss", "topics.elections", "topics.reassign"),
     "produce": ("records.produce",),
     "consume": ("records.consume",),
     "sql": ("records.sql",),
@@ -99,6 +99,7 @@ COMMANDS: Final[Mapping[str, tuple[str, ...]]] = {
     "cluster": (
         "cluster.command",
         "cluster.log_dirs",
+        "cluster.scrub",
         "cluster.move_replicas",
         "cluster.features",
         "cluster.add",

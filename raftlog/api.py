@@ -13,6 +13,7 @@ from raftlog.admin.checked_calls import seconds_of
 from raftlog.admin.cluster import ClusterAdmin
 from raftlog.admin.configs import ConfigAdmin
 from raftlog.admin.connected import Connected
+from raftlog.admin.damage import DamageAdmin
 from raftlog.admin.elections import ElectionAdmin
 from raftlog.admin.groups import GroupAdmin
 from raftlog.admin.moving import MoveAdmin
@@ -38,6 +39,7 @@ class Admin(
     GroupAdmin,
     TransactionAdmin,
     ClusterAdmin,
+    DamageAdmin,
     QuorumAdmin,
     MoveAdmin,
     UserAdmin,

@@ -10,12 +10,14 @@ from typing import Annotated, Any, Final
 
 import typer
 
+from raftlog.client.errors import InvalidArgument
 from raftlog.doctor.diagnosis import check_names, diagnose_cluster, diagnose_directory
 from raftlog.doctor.findings import Finding, Level
 from raftlog.text.display import counted
 
 from ..command import CommandSession, command
 from ..exits import EXIT_FAILED, EXIT_OK, EXIT_WARNINGS
+from ..moves import showing_progress
 from ..terminal.output import print_json, print_text, terminal_width
 
 WIDTH_MAX: Final = 120
@@ -23,7 +25,7 @@ INDENT: Final = "  "
 
 
 def register(app: typer.Typer) -> None:
-    command(app, "doctor", "doctor", "doctor /srv/raftlog", "doctor --ignore single-replicas --json")(doctor)
+    command(app, "doctor", "doctor", "doctor /srv/raftlog", "doctor /srv/raftlog --scrub", "doctor --ignore single-replicas --json")(doctor)
 
 
 def doctor(
@@ -32,13 +34,20 @@ def doctor(
         Path | None, typer.Argument(metavar="DIR", help="Examine the files of the node in this directory, not a cluster. The node may be running.")
     ] = None,
     ignored: Annotated[list[str] | None, typer.Option("--ignore", metavar="CHECK", help="Leave out a check, by its name. Can be repeated.")] = None,
+    scrub: Annotated[bool, typer.Option("--scrub", help="Check all segments in DIR. Default: up to 256 MiB of them.")] = False,
 ) -> int:
     """Say what is wrong with a cluster or soon will be, what it means, and which command fixes it. Changes nothing.
 
     The exit status is 0 if nothing was found, 1 if there are problems, and 4 if there are only warnings, or if checks could not be made.
     """
     ignore = check_names(ignored or (), "--ignore")
-    found = diagnose_cluster(session, ignore=ignore) if directory is None else diagnose_directory(directory, ignore=ignore)
+    if directory is not None:
+        with showing_progress(session) as progress:
+            found = diagnose_directory(directory, ignore=ignore, scrub=scrub, progress=progress if scrub else None)
+    elif scrub:
+        raise InvalidArgument("--scrub needs DIR; `raftlog cluster scrub` checks a running cluster")
+    else:
+        found = diagnose_cluster(session, ignore=ignore)
     if session.as_json:
         skipped = [{"check": each.check, "reason": each.reason} for each in found.skipped]
         print_json({"findings": list(map(finding_row, found)), "skipped": skipped} | ({"notes": list(found.notes)} if found.notes else {}))

@@ -6,5 +6,6 @@ cluster.py                 the nodes and their disks            links.py, namesp
 fleet.py                   starts and stops the clients         client_process.py           the entry point of each client
 client_base.py             what the clients share               librdkafka_*, aiokafka_*    the clients
 history.py, timeline.py    record what happened                 history_file.py, checking/  find anomalies in a history
+corruption.py              damages committed records
 report.py                  the report in HTML
 """

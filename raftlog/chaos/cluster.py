@@ -287,8 +287,13 @@ def rack_of(node_id: int) -> str:
 
 def recovery_points(data: Path) -> dict[str, int]:
     """The offset up to which each log was fsynced, by partition directory, from the node's checkpoint."""
+    return stored_offsets(data / "recovery-point-offset-checkpoint")
+
+
+def stored_offsets(checkpoint: Path) -> dict[str, int]:
+    """The offsets in a checkpoint, by partition directory. There are none if it is missing."""
     try:
-        lines = (data / "recovery-point-offset-checkpoint").read_text(encoding="utf-8").splitlines()[2:]
+        lines = checkpoint.read_text(encoding="utf-8").splitlines()[2:]
     except OSError:
         return {}
     parts = (line.split() for line in lines)

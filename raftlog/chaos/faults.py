@@ -12,6 +12,7 @@ from raftlog.client.errors import ClientError
 from raftlog.local.processes import raftlog_command
 
 from .cluster import ChaosCluster
+from .corruption import committed_segments, corrupt
 from .links import CONTROLLER, KINDS, REPLICATION, Slowness
 from .moves import Moves
 from .namespaces import CLIENTS, CLIENTS_NODE, Namespaces
@@ -52,6 +53,7 @@ class Faults:
         self._replace_clients, self._elect, self._moves = replace_clients, elect, moves
         self._read_followers = read_followers
         self._chosen: list[int] = []
+        self._corrupted: set[int] = set()  # Since the last scrub.
 
     def heal_all(self) -> None:
         """Heal all links, resume and start all nodes, and repair their disks."""
@@ -255,8 +257,8 @@ class Faults:
             self.cluster.remove(node_id)
             self.timeline.finish(lane=f"node {node_id}")
 
-    def _command(self, *arguments: str) -> None:
-        """Run a command of raftlog on the cluster. Raises ClientError."""
+    def _command(self, *arguments: str) -> str:
+        """Run a command of raftlog on the cluster, and return its last line. Raises ClientError."""
         self._log(f"raftlog {' '.join(arguments)}")
         line = raftlog_command("-b", self.cluster.bootstrap_servers, "--timeout", f"{COMMAND_TIMEOUT_S:.0f}", *arguments)
         with subprocess.Popen(
@@ -265,8 +267,10 @@ class Faults:
             while process.poll() is None:
                 self._sleep(0.1)
             output = process.stdout.read().strip() if process.stdout is not None else ""
+        last_line = output.rpartition("\n")[2]
         if process.returncode:
-            raise ClientError(output.rpartition("\n")[2])
+            raise ClientError(last_line)
+        return last_line
 
     def do_cut_power(self) -> None:
         """Kill all nodes at once in the middle of their writes. Needs log.flush.interval.messages=1: what was written is on the disks."""
@@ -326,6 +330,26 @@ class Faults:
         for node_id in self.choose(nodes):
             for line in self.cluster.damage(node_id):
                 self._log(f"damaged node {node_id}: {line}")
+
+    def do_corrupt(self, nodes: str | int) -> None:
+        """Damage committed records on one node. Another node can follow only after a scrub, so that a copy is left."""
+        chosen = self.choose(nodes)
+        if len(self._corrupted | set(chosen)) > 1:
+            raise ClientError("only one node may be corrupted between two scrubs")
+        (node_id,) = chosen
+        deadline_s = time.monotonic() + KNOWN_TIMEOUT_S
+        while not (segments := committed_segments(self.cluster.data(node_id), self.watch.topic)):
+            if time.monotonic() > deadline_s:
+                raise ClientError(f"node {node_id} has no committed records")
+            self._sleep(0.5)
+        self._corrupted.add(node_id)
+        for line in corrupt(segments, self._chance):
+            self._log(f"corrupted node {node_id}: {line}")
+
+    def do_scrub(self) -> None:
+        """Let all nodes check their files. It fails if damage is left."""
+        self._log(self._command("cluster", "scrub"))
+        self._corrupted.clear()
 
     def do_elect(self) -> None:
         self._elect()

@@ -118,6 +118,11 @@ class Scenario:
         return self.changes_release or any(step.do == "renew" for part in self.parts for step in part.steps)
 
     @property
+    def corrupts(self) -> bool:
+        """True if records are damaged. Fetches are not checked, so a consumer that lags after another fault could get them."""
+        return any(step.do == "corrupt" for step in self.steps)
+
+    @property
     def isolates(self) -> bool:
         """True if a node may continue with old metadata, and answer requests with it."""
         return any(step.do in ISOLATING for part in self.rounds for step in part.steps)
@@ -179,14 +184,14 @@ def _step(raw: dict[str, Any]) -> Step:
 
 
 def random_rounds(scenarios: Sequence[Scenario], chance: random.Random, *, nodes: int, in_namespaces: bool = False) -> Iterator[Scenario]:
-    """Choose random scenarios that fit the number of nodes, the network and the system, without racks and upgrades. The result is endless.
+    """Choose random scenarios that fit the number of nodes, the network and the system, without racks, upgrades and corruption.
 
-    Pauses are made longer or shorter, and some rounds also have slow links.
+    The result is endless. Pauses are made longer or shorter, and some rounds also have slow links.
     """
     able = (
         scenario
         for scenario in scenarios
-        if scenario.nodes_min <= nodes and not scenario.in_racks and not scenario.changes_release and not scenario.parts
+        if scenario.nodes_min <= nodes and not scenario.in_racks and not scenario.changes_release and not scenario.parts and not scenario.corrupts
     )
     suitable = [scenario for scenario in able if (in_namespaces or not scenario.needs_namespaces) and scenario.why_impossible is None]
     while True:

@@ -62,7 +62,7 @@ class TopicWatch:
 
     def __init__(self, addresses: Mapping[int, tuple[str, int]], topic: str) -> None:
         self._addresses = addresses
-        self._topic = topic
+        self.topic = topic
         self._views: dict[int, TopicView] = {}
         self.members = set(addresses)  # The nodes that should run. Others are asked too, but need not answer.
         self._stop = threading.Event()
@@ -107,7 +107,7 @@ class TopicWatch:
             quorum = describe_quorum(client)
             controller, epoch = quorum.leader_id, quorum.leader_epoch
         found = {topic.name: topic.partitions for topic in metadata.topics}
-        partitions = sorted(found.pop(self._topic, ()), key=lambda partition: partition.partition_index)
+        partitions = sorted(found.pop(self.topic, ()), key=lambda partition: partition.partition_index)
         coordinators = tuple(partition.leader_id for partition in found.get(TRANSACTION_TOPIC, ()))
         others = [partition for topic in found.values() for partition in topic]
         return TopicView(

@@ -147,6 +147,10 @@ class WireClient:
             raise ClientError(f"{self.address} supports versions {lowest} to {highest} of {api_name(api_key)}; versions {needed} are needed")
         return self._ask(api_key, version, fields)
 
+    def request_unadvertised(self, api_key: int, version: int, fields: Mapping[str, Any]) -> Fields:
+        """Send a private request that ApiVersions does not list. The caller knows that the server has it."""
+        return self._ask(api_key, version, fields)
+
     def supported_versions(self) -> Mapping[int, tuple[int, int]]:
         """The lowest and highest version of each API that the server supports, by API key."""
         if not self._versions:

@@ -16,6 +16,8 @@ from typing import Any, BinaryIO, Final, TypeAlias
 from msgspec import Struct
 
 from raftlog.core.coordinators.tenants import TENANTS
+from raftlog.core.log.checkpoint_text import parse_checkpoint
+from raftlog.core.log.placeholders import Placeholder, stands_for_damage
 from raftlog.core.log.producers import ProducerStates
 from raftlog.core.log.transactions import AbortedTransaction
 from raftlog.core.metadata import records as metadata_records
@@ -27,11 +29,13 @@ from raftlog.ids import GROUP_METADATA_TOPIC, METADATA_TOPIC, REMOTE_METADATA_TO
 from raftlog.protocol.batches import BatchHeader, Compression, Record, verify
 from raftlog.protocol.control_records import ControlType, control_type_of, coordinator_epoch_of
 from raftlog.slices import at_once
-from raftlog.storage import aside
+from raftlog.storage import aside, checked_json
+from raftlog.storage.checkpoints import SEGMENT_COUNTS, TOPIC_IDS
+from raftlog.storage.damage.ranges import DAMAGE_FILE, DAMAGED_SUFFIX
 from raftlog.storage.files import OsFiles
 from raftlog.storage.producer_snapshots import SNAPSHOT_SUFFIX
 from raftlog.storage.scanning import Scan
-from raftlog.storage.segment_files import ABORTED_INDEX_SUFFIX, CLEANED, DELETED, INDEX_SUFFIX, LOG_SUFFIX, SWAP, TIME_INDEX_SUFFIX
+from raftlog.storage.segment_files import ABORTED_INDEX_SUFFIX, CHECKSUMS_SUFFIX, CLEANED, DELETED, INDEX_SUFFIX, LOG_SUFFIX, SWAP, TIME_INDEX_SUFFIX
 from raftlog.system.files import absolute_path, native_path, open_file
 
 Entry: TypeAlias = dict[str, Any]
@@ -45,6 +49,7 @@ ENTRIES_BYTES: Final = 1 << 16  # The part of an index that is read at a time.
 CHECKPOINT_SUFFIX: Final = ".checkpoint"
 _TEXT_OFFSETS: Final = "-offset-checkpoint"
 _TEXT_EPOCHS: Final = "leader-epoch-checkpoint"
+_CHECKED_JSON: Final = (DAMAGE_FILE, "raftlog-scrub.json")
 _TEXT_BYTES_MAX: Final = 1 << 26
 
 
@@ -71,6 +76,10 @@ class Choice(Struct, frozen=True, kw_only=True):
     batch_mib_max: int = UNPACKED_MIB_MAX
 
 
+class _AnyObject(Struct):
+    """Matches each JSON object."""
+
+
 def files_at(paths: Iterable[str]) -> list[str]:
     """Return the files that these paths mean: a directory stands for its segments. Raises StorageError."""
     return [file for path in paths for file in (os.path.isdir(native_path(path)) and aside.segments_in(OsFiles(), path)) or [path]]
@@ -91,6 +100,8 @@ def _limited(entries: Iterator[Entry], count: int) -> Iterator[Entry]:
 
 def _entries(path: str, choice: Choice) -> Iterator[Entry]:
     name = os.path.basename(path)
+    if name.endswith(DAMAGED_SUFFIX):
+        name = name.removesuffix(DAMAGED_SUFFIX).rpartition(".")[0]  # Without the time.
     for stage in (CLEANED, SWAP, DELETED):
         name = name.removesuffix(stage)
     base, suffix = os.path.splitext(name)
@@ -106,6 +117,10 @@ def _entries(path: str, choice: Choice) -> Iterator[Entry]:
         return _dump_producers(path)
     if name.endswith(_TEXT_OFFSETS) or name == _TEXT_EPOCHS:
         return _dump_checkpoint(path, ("epoch", "start_offset") if name == _TEXT_EPOCHS else ("topic", "partition", "offset"))
+    if name in (SEGMENT_COUNTS, TOPIC_IDS):
+        return _dump_checkpoint(path, ("topic", "partition", "value"))
+    if name in _CHECKED_JSON or suffix == CHECKSUMS_SUFFIX:
+        return _dump_checked_json(path)
     if name in ("partition.metadata", "meta.properties"):
         return _dump_properties(path, ": " if name == "partition.metadata" else "=")
     if name in ("quorum-state", "raftlog-sync-mark", ".kafka_cleanshutdown") or suffix == ".json":
@@ -176,6 +191,8 @@ def _batch_entry(position: int, header: BatchHeader, problem: str | None) -> Ent
         entry |= {"base_sequence": header.base_sequence, "last_sequence": header.last_sequence}
     if header.delete_horizon_ms is not None:
         entry["delete_horizon"] = header.delete_horizon_ms
+    if stands_for_damage(header):
+        entry["placeholder"] = Placeholder(header.base_timestamp_ms).name.lower()
     flags = {"transactional": header.is_transactional, "control": header.is_control}
     return entry | {name: True for name, is_set in flags.items() if is_set}
 
@@ -305,6 +322,11 @@ def _dump_checkpoint(path: str, names: tuple[str, ...]) -> Iterator[Entry]:
         yield {"type": "checkpoint"} | {name: int(part) if part.lstrip("-").isdigit() else part for name, part in zip(names, parts, strict=True)}
     if len(lines) - 2 != int(lines[1]):
         yield {"type": "damage", "position": len(content), "size": 0, "problem": f"there are {len(lines) - 2} lines, but the header says {lines[1]}"}
+        return
+    try:
+        parse_checkpoint(content.decode())
+    except ValueError as error:
+        yield {"type": "damage", "position": 0, "size": len(content), "problem": str(error)}
 
 
 def _dump_properties(path: str, separator: str) -> Iterator[Entry]:
@@ -323,6 +345,17 @@ def _dump_json(path: str) -> Iterator[Entry]:
     except (ValueError, RecursionError) as error:
         yield {"type": "damage", "position": 0, "size": len(content), "problem": f"not JSON: {error}"}
         return
+    yield from ({"type": "property", "name": name, "value": value} for name, value in found.items())
+
+
+def _dump_checked_json(path: str) -> Iterator[Entry]:
+    content = _small(path)
+    try:
+        checked_json.decode(content, _AnyObject)
+    except ValueError as error:
+        yield {"type": "damage", "position": 0, "size": len(content), "problem": str(error)}
+        return
+    found = json.loads(content.partition(b"\n")[0])
     yield from ({"type": "property", "name": name, "value": value} for name, value in found.items())
 
 

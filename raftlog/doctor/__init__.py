@@ -9,6 +9,7 @@ directory.py       reads the facts from the files of a node; stored_quorum.py ch
 metadata_files.py  reports damage to the metadata log and the identity files
 aside.py           finds records that brokers have set aside
 health.py          asks the brokers for hung disks, and for leaders that they can't reach
+partition_files.py reports damaged segments, indexes and checkpoints in the files of a node
 archive.py         asks the brokers for the state of the archive, or checks what their files say about it
 clocks.py          asks the brokers which machines have a wrong clock
 certificates.py    checks the addresses and certificates of nodes

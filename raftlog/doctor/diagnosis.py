@@ -8,10 +8,12 @@ from pathlib import Path
 
 from raftlog.admin.arguments import Names, names_of
 from raftlog.client.errors import InvalidArgument
+from raftlog.client.progress import OnProgress
 from raftlog.client.session import Session
 
 from .checks import CHECKS, examine, left_out
 from .checks.archive import archive_notes
+from .checks.damage import scrub_notes
 from .facts import Facts
 from .findings import Diagnosis, SkippedCheck
 
@@ -24,15 +26,20 @@ def diagnose_cluster(session: Session, *, ignore: Names = ()) -> Diagnosis:
     return _diagnosis(gather(session), ignored)
 
 
-def diagnose_directory(path: str | os.PathLike[str], *, ignore: Names = ()) -> Diagnosis:
+def diagnose_directory(path: str | os.PathLike[str], *, ignore: Names = (), scrub: bool = False, progress: OnProgress | None = None) -> Diagnosis:
     """Find what is wrong with the files of a node, or of all nodes of `raftlog up`. The nodes may be running. Nothing is changed.
 
+    `scrub` reads all segments, and not only the first 256 MiB.
     `ignore` has the names of checks to leave out. Raises ClientError if `path` is not such a directory, or can't be read.
     """
     from .directory import read_directory  # It imports large parts of the node.
+    from .partition_files import add_partition_damage
 
     ignored = check_names(ignore, "ignore")
-    return _diagnosis(read_directory(Path(path)), ignored)
+    facts = read_directory(Path(path))
+    if "files" not in ignored:
+        add_partition_damage(facts, Path(path), scrub=scrub, progress=progress)
+    return _diagnosis(facts, ignored)
 
 
 def check_names(given: Names, what: str) -> list[str]:
@@ -46,4 +53,9 @@ def check_names(given: Names, what: str) -> list[str]:
 
 def _diagnosis(facts: Facts, ignored: Sequence[str]) -> Diagnosis:
     skipped = tuple(SkippedCheck(name, reason) for name, reason in left_out(facts, ignored=ignored).items())
-    return Diagnosis(tuple(examine(facts, ignored=ignored)), skipped, () if "archive" in ignored else tuple(archive_notes(facts)))
+    notes = list(facts.notes)
+    if "archive" not in ignored:
+        notes += archive_notes(facts)
+    if "scrubs" not in ignored:
+        notes += scrub_notes(facts)
+    return Diagnosis(tuple(examine(facts, ignored=ignored)), skipped, tuple(notes))

@@ -15,6 +15,7 @@ from raftlog.protocol.archive_report import ArchiveReport
 from raftlog.protocol.aside_report import AsideReport
 from raftlog.protocol.clocks import ClockReport
 from raftlog.protocol.health_report import HealthReport
+from raftlog.protocol.scrub_report import ScrubReport
 
 from .findings import Fix
 
@@ -144,6 +145,13 @@ class Damage(NamedTuple):
     others: tuple[Fix, ...] = ()
 
 
+class Scrubs(NamedTuple):
+    """What each broker has checked and repaired, as of `now_ms`."""
+
+    reports: Mapping[int, ScrubReport]
+    now_ms: int
+
+
 class SetAside(NamedTuple):
     """What a broker has set aside. `host` is empty for this machine. `options` tell a command where the cluster is."""
 
@@ -173,6 +181,8 @@ class Facts:
     clock_reports: Mapping[int, ClockReport] | None = None  # By the brokers that compare their clocks.
     transactions: Sequence[OpenTransaction] | None = None
     damages: Sequence[Damage] | None = None
+    scrubs: Scrubs | None = None
+    notes: list[str] = field(default_factory=list)  # How much of a node's files was read.
     set_aside: Sequence[SetAside] | None = None
     archives: Mapping[int, ArchiveReport | None] | None = None  # By the brokers that answer. None for one without an archive.
     schema_acls: Sequence[Acl] | None = None  # Those that apply to the registry's topic. Empty if it is missing, or the cluster has no ACLs.

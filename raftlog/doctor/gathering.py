@@ -18,6 +18,7 @@ from raftlog.admin.queries.log_dirs import directories_of
 from raftlog.admin.queries.partitions import partitions_in
 from raftlog.admin.queries.quorum import describe_quorum
 from raftlog.admin.queries.reassignments import list_ongoing
+from raftlog.admin.queries.scrubs import scrub_reports
 from raftlog.admin.queries.topics import describe_topics
 from raftlog.admin.queries.transactions import describe_transaction, list_transactions, open_transactions, owners_of
 from raftlog.client.brokers import Brokers
@@ -35,7 +36,7 @@ from .checks.schemas import TOPIC as SCHEMAS_TOPIC
 from .checks.schemas import has_protected_schemas
 from .checks.settings import SHARED_SETTINGS, TOPIC_SETTINGS
 from .clocks import clock_reports
-from .facts import Broker, Clock, Directory, Facts, OpenTransaction, Partition, Quorum, Setting, Voter
+from .facts import Broker, Clock, Directory, Facts, OpenTransaction, Partition, Quorum, Scrubs, Setting, Voter
 from .growth import growth_of_replicas, largest_topic
 from .health import health_reports
 from .reading import active_groups, readings_of, rebalances_of
@@ -321,6 +322,7 @@ PARTS: Final[Mapping[str, Callable[[Look], Any]]] = {
     "archives": lambda look: archive_reports(look.brokers) if look.facts.is_raftlog else {},
     "health": lambda look: health_reports(look.brokers) if look.facts.is_raftlog else {},
     "clock_reports": lambda look: clock_reports(look.brokers, look.facts, now_ms=now_ms) if look.facts.is_raftlog else {},
+    "scrubs": lambda look: Scrubs(scrub_reports(look.brokers) if look.facts.is_raftlog else {}, now_ms()),
     "directories": log_directories_of,
     "set_aside": lambda look: set_aside_in_cluster(look.session, look.brokers, look.facts),
     "transactions": transactions_of,

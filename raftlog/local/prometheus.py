@@ -52,6 +52,14 @@ groups:
         expr: kafka_log_disk_hung > 0
         for: 1m
         annotations: {summary: "A disk of the node at {{ $labels.instance }} hangs. Run raftlog doctor."}
+      - alert: PartitionsDamaged
+        expr: kafka_log_damaged_partitions > 0
+        for: 5m
+        annotations: {summary: "The node at {{ $labels.instance }} has damaged records that it could not repair. Run raftlog doctor."}
+      - alert: CompactionStopped
+        expr: kafka_log_cleaner_uncleanable_partitions_count > 0
+        for: 5m
+        annotations: {summary: "The node at {{ $labels.instance }} no longer compacts {{ $value }} partitions. Run raftlog doctor."}
       - alert: RecordsSetAside
         expr: kafka_log_set_aside_bytes > 0 or kafka_log_set_aside_waiting_replicas > 0
         for: 1m

@@ -12,6 +12,7 @@ import msgspec
 CONFIG_NAME: Final = "raftlog.health"
 LEADERS_MAX: Final = 50  # With errors of this length, the report fits into a string of the protocol.
 ERROR_CHARACTERS_MAX: Final = 100
+UNCLEANABLE_MAX: Final = 50
 
 
 class HungDisk(msgspec.Struct, frozen=True):
@@ -26,11 +27,14 @@ class HealthReport(msgspec.Struct, frozen=True):
 
     hung_disk: HungDisk | None = None
     unreachable_leaders: dict[int, str] = {}
+    uncleanable: tuple[str, ...] = ()  # The first partitions that the cleaner has given up.
+    uncleanable_count: int = 0
 
     def format(self) -> str:
         leaders = sorted(self.unreachable_leaders.items())[:LEADERS_MAX]
         errors = {node_id: error[:ERROR_CHARACTERS_MAX] for node_id, error in leaders}
-        return msgspec.json.encode(HealthReport(self.hung_disk, errors)).decode()
+        short = msgspec.structs.replace(self, unreachable_leaders=errors, uncleanable=self.uncleanable[:UNCLEANABLE_MAX])
+        return msgspec.json.encode(short).decode()
 
     @classmethod
     def parse(cls, text: str) -> HealthReport:

@@ -58,6 +58,9 @@ class LogCleaner:
         """The number of logs that are not compacted any more, because of an unexpected error."""
         return len(self._uncleanable)
 
+    def uncleanable_names(self) -> list[TopicPartition]:
+        return sorted(log.topic_partition for log in self._uncleanable)
+
     def start(self) -> None:
         if self._settings.log_cleaner_enable:
             self._task = asyncio.get_running_loop().create_task(lasting(self._run, "the log cleaner"))

@@ -33,6 +33,11 @@ def size_text(size_bytes: float) -> str:
     return f"{size_bytes:.1f} TiB"
 
 
+def offsets_text(start_offset: int, end_offset: int) -> str:
+    """The first and the last offset of a range, such as `100 to 199`. `end_offset` is exclusive."""
+    return f"{start_offset} to {end_offset - 1}"
+
+
 def iso_time(timestamp_ms: int) -> str:
     """The time in UTC, such as 2026-01-31T12:00:00.000Z; the number if it is outside of the years 1970 to 9999."""
     if not 0 <= timestamp_ms < TIMESTAMP_MS_MAX:

@@ -20,6 +20,9 @@ SCENARIOS = {
     "kill-leader": '[[steps]]\nafter_s = 1\ndo = "kill"\nnodes = "leader"\n[[steps]]\nafter_s = 2\ndo = "start"\n',
     "kill-controller": '[[steps]]\nafter_s = 1\ndo = "kill"\nnodes = "controller"\n[[steps]]\nafter_s = 2\ndo = "start"\n',
     "pause-leader": '[[steps]]\nafter_s = 1\ndo = "pause"\nnodes = "leader"\n[[steps]]\nafter_s = 5\ndo = "resume"\n',
+    "disk-errors": '[settings]\n"log.segment.bytes" = 4096\n"replica.high.watermark.checkpoint.interval.ms" = 1000\n'
+    '[[steps]]\nafter_s = 3\ndo = "corrupt"\nnodes = "leader"\n[[steps]]\ndo = "scrub"\n'
+    '[[steps]]\ndo = "corrupt"\nnodes = "follower"\n[[steps]]\ndo = "scrub"\n',
     "growth": 'spare_nodes = 2\n[[steps]]\nafter_s = 1\ndo = "grow"\n[[steps]]\ndo = "shrink"\n'
     '[[steps]]\ndo = "replace"\nnodes = "leader"\n[[steps]]\ndo = "fail_disk"\nnodes = "chosen"\n[[steps]]\nafter_s = 6\ndo = "repair_disks"\n',
     "kill-everything": 'measure = "cure"\ncopies = true\nreads_resume_within_s = 60\n'
@@ -52,6 +55,7 @@ def test_nothing_is_lost_and_writes_resume(name: str, tmp_path: Path) -> None:
     assert verdict["sends_acknowledged"] > 200
     assert [one["scenario"] for one in verdict["resumptions"]] == [name]
     assert ("records_from_followers" in verdict) == (name == COPYING)
+    assert (" repaired, 0 still damaged" in complaints + str(lines)) == (name == "disk-errors")
     assert verdict.get("records_from_followers", 1) > 0
     with history.open(encoding="utf-8") as file:
         operations = histories.parse(file)

@@ -1,6 +1,7 @@
 """The `raftlog cluster` command.
 
 command.py        show and unregister brokers; log_dirs.py shows their disks, features.py the feature levels
+scrub.py          let the brokers check and repair their files
 add.py            prepare a node for a running cluster
 rebalance.py      distribute the partitions evenly; it prints with ../../moves.py
 decommission.py   empty a broker and unregister it, or replace a lost one

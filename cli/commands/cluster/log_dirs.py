@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+from contextlib import suppress
 from typing import Annotated, Any
 
 import typer
@@ -9,8 +11,9 @@ import typer
 from raftlog.admin.cluster import ClusterAdmin
 from raftlog.admin.connected import connect
 from raftlog.admin.queries.log_dirs import LogDirectory
+from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
-from raftlog.text.display import size_text
+from raftlog.text.display import iso_time, size_text
 
 from ...command import CommandSession, command
 from ...completion import complete_broker
@@ -29,11 +32,13 @@ def log_dirs(
     topics: PartitionsOption = None,
     replicas: Annotated[bool, typer.Option("--replicas", "-r", help="Show each replica, with its size and lag.")] = False,
 ) -> int:
-    """Show the log directories of brokers, with their size and free space."""
+    """Show the log directories of brokers, with their size, their free space and the end of their last scrub."""
     failed: dict[int, ClientError] = {}
-    with connect(ClusterAdmin, session) as admin:
+    with Brokers(session) as brokers:
+        admin = connect(ClusterAdmin, brokers)
         found = admin.describe_log_dirs(node_ids or None, partitions=topics or None, on_error=failed.__setitem__)
-    rows = [directory_row(each) for answer in found.values() for each in answer]
+        scrubbed = scrub_times(brokers, found)
+    rows = [directory_row(each) | {"scrubbed_ms": scrubbed.get((each.broker, each.directory))} for answer in found.values() for each in answer]
     failures = [{"broker": node_id, "error": str(error)} for node_id, error in failed.items()]
     if session.as_json:
         print_json({"directories": rows, "failed": failures})
@@ -42,10 +47,22 @@ def log_dirs(
         shown = [item | {"broker": row["broker"], "directory": row["directory"]} for row in rows for item in row["replicas"]]
         print_rows(columns, [item | {"size": size_text(item["size_bytes"])} for item in shown])
     else:
-        print_rows(["broker", "directory", "replicas", "size", "free", "error"], [summary_row(row) for row in rows])
+        print_rows(["broker", "directory", "replicas", "size", "free", "error", "scrubbed"], [summary_row(row) for row in rows])
     for failure in failures:
         print_error(f"broker {failure['broker']}: {failure['error']}")
     return EXIT_FAILED if failures or any(row["error"] for row in rows) else 0
+
+
+def scrub_times(brokers: Brokers, node_ids: Iterable[int]) -> dict[tuple[int, str], int]:
+    """Return when each directory was last scrubbed, as far as its broker tells that."""
+    from raftlog.admin.queries.scrubs import required_report
+
+    times: dict[tuple[int, str], int] = {}
+    for node_id in node_ids:
+        with suppress(ClientError):
+            disks = required_report(brokers, node_id).disks
+            times |= {(node_id, disk.path): disk.checked_ms for disk in disks if disk.checked_ms >= 0}
+    return times
 
 
 def directory_row(found: LogDirectory) -> dict[str, Any]:
@@ -66,4 +83,10 @@ def directory_row(found: LogDirectory) -> dict[str, Any]:
 
 def summary_row(row: dict[str, Any]) -> dict[str, Any]:
     free = row["free_bytes"]
-    return row | {"replicas": len(row["replicas"]), "size": size_text(row["size_bytes"]), "free": None if free is None else size_text(free)}
+    scrubbed = None if row["scrubbed_ms"] is None else iso_time(row["scrubbed_ms"])
+    return row | {
+        "scrubbed": scrubbed,
+        "replicas": len(row["replicas"]),
+        "size": size_text(row["size_bytes"]),
+        "free": None if free is None else size_text(free),
+    }

@@ -2,6 +2,7 @@
 
 command.py     create, list, describe, delete
 changes.py     alter, add-partitions, delete-records
+accept_loss.py accept-loss
 elections.py   elect-leaders
 reassign.py    reassign
 """

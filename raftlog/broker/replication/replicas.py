@@ -479,7 +479,8 @@ class ReplicaManager:
 
     def health(self) -> HealthReport:
         """Return what keeps this broker from replicating."""
-        return HealthReport(self.disks.hang, self._leaders.unreachable())
+        uncleanable = tuple(map(str, self.cleaner.uncleanable_names()))
+        return HealthReport(self.disks.hang, self._leaders.unreachable(), uncleanable, len(uncleanable))
 
     def is_offline(self, partition: TopicPartition) -> bool:
         """True for a partition that `offline_count` counts."""

@@ -1,4 +1,4 @@
-"""One broker: its log directories, its replicas, and the settings that differ from their defaults."""
+"""One broker: its log directories and their damage, its replicas, and the settings that differ from their defaults."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from raftlog.admin.configs import Config, ConfigAdmin
 from raftlog.admin.connected import connect
 from raftlog.admin.queries.configs import BROKER
 from raftlog.admin.queries.log_dirs import directories_of
+from raftlog.admin.queries.scrubs import scrub_report
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
 
@@ -22,6 +23,7 @@ from ..page import cluster_of, if_possible, render
 from .overview import MEMORY_FRESH_S, survey_of
 
 FRESH_S: Final = 5.0
+REPAIRS_SHOWN_MAX: Final = 50
 ROLES: Final = ("not in sync", "leader", "follower")  # In the order of the list.
 
 
@@ -44,20 +46,26 @@ async def broker(request: Request) -> Response:
     node = next((node for node in (await survey_of(cluster)).nodes if node.is_broker and str(node.node_id) == wanted), None)
     if node is None:
         raise ClientError(f"no such broker: {wanted}")
-    directories, configs = None, None
+    directories, configs, scrubs = None, None, None
     if node.is_up:
-        directories, configs = await asyncio.gather(
+        directories, configs, scrubs = await asyncio.gather(
             if_possible(cluster.known(("directories", wanted), lambda brokers: directories_of(brokers, node.node_id, None, is_patient=False))),
             if_possible(cluster.known(("broker settings", wanted), changed_configs, node.node_id, fresh_s=FRESH_S)),
+            if_possible(cluster.known(("scrubs", wanted), scrub_report, node.node_id, fresh_s=FRESH_S)),
         )
     sizes = {(each.topic, each.partition): each.size_bytes for directory in directories or () for each in directory.replicas if not each.is_future}
     replicas = [row._replace(size_bytes=sizes.get(row[:2])) for row in await cluster.known(("replicas", wanted), replicas_of, node.node_id)]
+    disks = () if scrubs is None else scrubs.disks
+    repairs = sorted((repair for disk in disks for repair in disk.repairs), key=lambda repair: -repair.time_ms)
     return render(
         request,
         "pages/broker.html",
         node=node,
         memory_bytes=(await cluster.known_soon("memory", memory_by_node, fresh_s=MEMORY_FRESH_S) or {}).get(node.node_id),
         directories=directories,
+        scrubs=scrubs,
+        checked_ms={disk.path: disk.checked_ms for disk in disks},
+        repairs=repairs[:REPAIRS_SHOWN_MAX],
         configs=configs,
         listing=listed(request, replicas, COLUMNS, sort="-size", size=20),
     )

@@ -10,6 +10,7 @@ from ..certificates import check_certificates
 from ..facts import Facts
 from ..findings import Finding, Fix, Level
 from . import archive, aside, clients, clocks, disks, health, leaderless, machines, nodes, replicas, schemas, settings
+from .damage import check_damage, check_scrubs
 
 
 class Check(NamedTuple):
@@ -39,12 +40,15 @@ CHECKS: Final[dict[str, Check]] = {
     "unreachable-leaders": Check(health.check_unreachable_leaders, ("health", "partitions")),
     "missing-logs": Check(leaderless.check_missing_logs, ("brokers", "partitions", "directories")),
     "leaderless": Check(leaderless.check_leaderless, ("brokers", "partitions")),
+    "damage": Check(check_damage, ("scrubs",)),
     "set-aside": Check(aside.check_set_aside, ("set_aside",)),
     "archive": Check(archive.check_archive, ("archives",)),
     "under-replicated": Check(replicas.check_under_replicated, ("brokers", "partitions")),
     "in-sync-minimum": Check(replicas.check_in_sync_minimum, ("partitions", "topic_settings")),
     "files": Check(check_files, ("damages",)),
     "disk-space": Check(disks.check_space, ("directories",)),
+    "scrubs": Check(check_scrubs, ("scrubs",)),
+    "cleaner": Check(health.check_cleaners, ("health",)),
     "durability": Check(settings.check_durability, ("partitions", "topic_settings")),
     "defaults": Check(settings.check_defaults, ("brokers", "broker_settings")),
     "broker-settings": Check(settings.check_brokers_agree, ("broker_settings",)),

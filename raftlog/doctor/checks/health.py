@@ -1,11 +1,11 @@
-"""PURE checks of what brokers say about themselves: hung disks, and leaders that they can't reach."""
+"""PURE checks of what brokers say about themselves: hung disks, failed compaction, and leaders that they can't reach."""
 
 from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterator
 
-from raftlog.text.display import duration_text
+from raftlog.text.display import counted, duration_text
 from raftlog.text.shell import shell_command
 
 from ..facts import Facts, Partition
@@ -37,6 +37,21 @@ def check_hung_disks(facts: Facts) -> Iterator[Finding]:
             (f"broker {node}", disk.directory),
             is_cause=True,
         )
+
+
+def check_cleaners(facts: Facts) -> Iterator[Finding]:
+    """Logs that the cleaner has given up."""
+    for node, report in sorted((facts.health or {}).items()):
+        if report.uncleanable_count:
+            count = counted(report.uncleanable_count, "partition")
+            yield Finding(
+                Level.WARNING,
+                f"broker {node} no longer compacts {count}: {listed(report.uncleanable)}",
+                "The cleaner has met an unexpected error, which is in the log of the node. "
+                "These logs grow until the node is restarted. It then tries again.",
+                (Fix("raftlog cluster scrub", "repairs the logs if they are damaged"),),
+                (*report.uncleanable, f"broker {node}"),
+            )
 
 
 def check_unreachable_leaders(facts: Facts) -> Iterator[Finding]:

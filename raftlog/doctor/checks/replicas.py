@@ -13,6 +13,7 @@ from raftlog.text.shell import shell_command, with_options
 
 from ..facts import Facts, Partition
 from ..findings import NAMED_MAX, Finding, Fix, Level, listed, some, verb
+from .damage import stuck_followers
 from .health import cut_off_followers, has_hung_disk
 from .nodes import start_fix
 
@@ -36,7 +37,8 @@ def check_under_replicated(facts: Facts) -> Iterator[Finding]:
     lagging: dict[int, list[Partition]] = defaultdict(list)
     for partition in facts.partitions or ():
         for node in partition.missing if partition.leader >= 0 else ():
-            if node in facts.live and node not in cut_off_followers(facts, partition):  # Another check reports those.
+            blameless = (*cut_off_followers(facts, partition), *stuck_followers(facts, partition))
+            if node in facts.live and node not in blameless:  # Other checks report those.
                 lagging[node].append(partition)
     for node, partitions in sorted(lagging.items()):
         names = [partition.name for partition in partitions]

@@ -18,6 +18,7 @@ from raftlog.protocol.apis import api_name
 from raftlog.server.broker_role import BrokerRole
 from raftlog.server.controller_role import ControllerRole
 from raftlog.server.metrics.archive import archive_families
+from raftlog.server.metrics.damage import damage_families
 from raftlog.server.metrics.loop_watch import BUCKETS_S, LoopWatch
 from raftlog.storage.manager import LogManager
 
@@ -70,6 +71,11 @@ FIGURES: Final[tuple[Figure, ...]] = (
         "kafka_log_disk_hung",
         "1 while a disk of this broker hangs.",
         lambda node: float(_present(node.broker).replicas.disks.hang is not None),
+    ),
+    (
+        "kafka_log_cleaner_uncleanable_partitions_count",
+        "Partitions that are no longer compacted here, because of an unexpected error.",
+        lambda node: _present(node.broker).replicas.cleaner.uncleanable_count,
     ),
     (
         "kafka_log_set_aside_bytes",
@@ -161,6 +167,8 @@ def families(node: Node) -> Generator[None, None, list[Any]]:
         yield
     if node.logs is not None:
         found.append(_directories(node.logs))
+    if node.logs is not None and node.broker is not None:
+        found += damage_families(node.broker.repairs, node.logs)
     if node.loop_watch is not None:
         found.append(_loop_holds(node.loop_watch))
     listeners = [listener for role in (node.broker, node.controller) if role is not None for listener in role.listeners.values()]

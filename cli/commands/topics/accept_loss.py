@@ -1,0 +1,69 @@
+"""`raftlog topics accept-loss`: lets readers pass damaged offsets of which no copy is left."""
+
+from __future__ import annotations
+
+from dataclasses import asdict
+from typing import Annotated
+
+import typer
+
+from raftlog.admin.arguments import choose
+from raftlog.admin.damage_results import COMPACTED_LOSS, Loss
+from raftlog.client.brokers import Brokers
+from raftlog.client.errors import ClientError
+from raftlog.text.display import counted
+
+from ...command import CommandSession, command
+from ...completion import complete_topic
+from ...options import YesOption
+from ...terminal.damage_table import print_damage
+from ...terminal.output import confirm, print_json, print_text, print_warning
+from .command import app
+
+
+@command(app, "accept-loss", "topics accept-loss orders:0", "topics accept-loss orders --dry-run")
+def accept_loss(
+    session: CommandSession,
+    partitions: Annotated[
+        list[str],
+        typer.Argument(metavar="TOPIC[:PARTITIONS]...", help="Topics or partitions, such as orders or orders:0,2-4.", autocompletion=complete_topic),
+    ],
+    force: Annotated[bool, typer.Option("--force", help="Also if a copy may still exist, for example on a broker that is down.")] = False,
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only show the offsets.")] = False,
+    yes: YesOption = False,
+) -> None:
+    """Give up damaged records of which no intact copy is left, so that readers pass their offsets.
+
+    It shows the offsets and asks first. In a compacted topic, an older value or a deleted key may come back.
+    """
+    from raftlog.admin.losses import accept, find_loss, refuse_doubts
+
+    with Brokers(session) as brokers:
+        loss = find_loss(brokers, choose(brokers, partitions))
+        if not loss.damage and loss.doubts:
+            raise ClientError(f"no damage is known, but {'; '.join(loss.doubts)}")
+        show(session, loss)
+        is_wanted = bool(loss.damage) and not dry_run
+        if is_wanted and not force:
+            refuse_doubts(loss, force_option="--force")
+        for doubt in loss.doubts:
+            print_warning(f"Warning: {doubt}.")
+        if is_wanted:
+            confirm("Give up the damaged records at these offsets for good?", yes=yes)
+            accept(brokers, loss, force=force)
+
+    if session.as_json:
+        print_json({"accepted": is_wanted, "damage": list(map(asdict, loss.damage)), "doubts": list(loss.doubts)})
+    elif is_wanted:
+        names = {(found.topic, found.partition) for found in loss.damage}
+        print_text(f"readers now pass the lost offsets of {counted(len(names), 'partition')}")
+
+
+def show(session: CommandSession, loss: Loss) -> None:
+    if not session.as_json:
+        if loss.damage:
+            print_damage(loss.damage)
+        else:
+            print_text("no offsets are damaged")
+    if any(found.needs_whole_copy for found in loss.damage):
+        print_warning(COMPACTED_LOSS)

@@ -1,0 +1,107 @@
+"""Gives up damaged offsets. Only offsets that the caller has seen are given up."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+
+from raftlog.client.brokers import Brokers
+from raftlog.client.errors import ClientError, NotAuthorized, Unreachable
+from raftlog.ids import TopicPartition
+from raftlog.protocol.repair_requests import ScrubAction
+from raftlog.protocol.scrub_report import ScrubReport
+
+from .damage_results import REPAIRING, Damage, Loss, of_open_damage
+from .queries.partitions import partitions_in
+from .queries.scrubs import IS_DOWN, required_report, running_brokers, send_scrub
+
+
+def find_loss(brokers: Brokers, partitions: Sequence[TopicPartition]) -> Loss:
+    """Return the open damage of these partitions. Raises ClientError."""
+    chosen = set(partitions)
+    metadata = brokers.retry(lambda: brokers.metadata(sorted({name.topic for name in chosen})))
+    replicas = {name: state.replica_nodes for name, state in partitions_in(metadata.topics) if name in chosen}
+    live = running_brokers(brokers)
+
+    damage: list[Damage] = []
+    silences: dict[int, str] = {}
+    doubts: list[str] = []
+    for node_id in sorted({node_id for node_ids in replicas.values() for node_id in node_ids}):
+        try:
+            if node_id not in live:
+                raise Unreachable(IS_DOWN)
+            report = required_report(brokers, node_id)
+        except NotAuthorized:
+            raise
+        except ClientError as error:
+            silences[node_id] = str(error)
+            continue
+        damage += [found for found in _open_damage(node_id, report) if _name_of(found) in chosen]
+        if report.damage_count > len(report.damage):
+            doubts.append(f"broker {node_id} has more damage than it can list")
+
+    doubts += _doubts(damage, replicas, silences)
+    if not damage:
+        doubts += [f"broker {node_id} can't be asked: {why}" for node_id, why in silences.items()]
+    return Loss(tuple(damage), tuple(dict.fromkeys(doubts)))
+
+
+def _doubts(damage: Sequence[Damage], replicas: Mapping[TopicPartition, Sequence[int]], silences: Mapping[int, str]) -> Iterator[str]:
+    for found in damage:
+        name = _name_of(found)
+        silent = [node_id for node_id in replicas[name] if node_id in silences]
+        for node_id in silent:
+            yield f"broker {node_id} may have a copy of {name}, but {silences[node_id]}"
+        if found.state == REPAIRING and not silent:
+            obstacle = f": {found.obstacle}" if found.obstacle else ""
+            yield f"broker {found.broker} is still trying to repair {name}{obstacle}"
+
+
+def refuse_doubts(loss: Loss, *, force_option: str = "force=True") -> None:
+    """Raise ClientError if a copy may still exist."""
+    if loss.doubts:
+        advice = f"If no copy will come back, use {force_option}"
+        raise ClientError(f"nothing was given up: {'; '.join(loss.doubts)}. {advice}")
+
+
+def accept(brokers: Brokers, loss: Loss, *, force: bool) -> None:
+    """Let each damaged replica open these offsets. Raises ClientError."""
+    if not force:
+        refuse_doubts(loss)
+    replicas = dict.fromkeys((found.broker, _name_of(found)) for found in loss.damage)
+    for node_id, name in replicas:
+        # The request names no offsets, and a person may have taken long to agree.
+        if not all(_is_within(found, loss) for found in _damage_of(brokers, node_id, name)):
+            raise ClientError(f"broker {node_id} has found more damage in {name} meanwhile: try again")
+        try:
+            send_scrub(brokers, node_id, ScrubAction.ACCEPT_LOSS, topic=name.topic, partition=name.partition)
+        except Unreachable as error:
+            raise ClientError(f"{error}; broker {node_id} may still be rewriting {name}: try again") from None
+        if left := _damage_of(brokers, node_id, name):
+            raise ClientError(f"{name} is still damaged on broker {node_id}: {left[0].obstacle or left[0].reason}")
+
+
+def _is_within(found: Damage, loss: Loss) -> bool:
+    offsets = _offsets_of(found)
+    known = (_offsets_of(each) for each in loss.damage if _name_of(each) == _name_of(found))
+    return any(each.start <= offsets.start and offsets.stop <= each.stop for each in known)
+
+
+def _damage_of(brokers: Brokers, node_id: int, name: TopicPartition) -> list[Damage]:
+    report = required_report(brokers, node_id)
+    return [found for found in _open_damage(node_id, report) if _name_of(found) == name]
+
+
+def _open_damage(node_id: int, report: ScrubReport) -> list[Damage]:
+    return [of_open_damage(node_id, found) for found in report.damage]
+
+
+def _name_of(found: Damage) -> TopicPartition:
+    assert found.topic is not None
+    assert found.partition is not None
+    return TopicPartition(found.topic, found.partition)
+
+
+def _offsets_of(found: Damage) -> range:
+    assert found.start_offset is not None
+    assert found.end_offset is not None
+    return range(found.start_offset, found.end_offset)

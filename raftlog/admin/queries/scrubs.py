@@ -1,0 +1,60 @@
+"""Requests about scrubs and repairs. Only raftlog's brokers answer them."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from raftlog.client.brokers import Brokers
+from raftlog.client.errors import ClientError
+from raftlog.client.wire import check
+from raftlog.codes import ApiKey
+from raftlog.protocol.repair_requests import VERSION, ScrubAction
+from raftlog.protocol.scrub_report import CONFIG_NAME, ScrubReport
+
+from .cluster import registered_brokers
+from .configs import BROKER, Resource, describe_configs
+
+IS_DOWN: Final = "it is down"
+HAS_NO_SCRUB: Final = "it runs Apache Kafka or an earlier release of raftlog"
+
+
+def running_brokers(brokers: Brokers) -> set[int]:
+    """Return the brokers that are not fenced. Metadata may list a broker that has just stopped."""
+    return {broker.broker_id for broker in registered_brokers(brokers) if not broker.is_fenced}
+
+
+def scrub_report(brokers: Brokers, node_id: int) -> ScrubReport | None:
+    """Return what a broker has checked and repaired, or None if it can't do that. Raises ClientError."""
+    configs = describe_configs(brokers, Resource(BROKER, str(node_id)), [CONFIG_NAME])
+    text = next((config.value for config in configs if config.name == CONFIG_NAME), None)
+    if text is None:
+        return None
+    try:
+        return ScrubReport.parse(text)
+    except ValueError as error:
+        raise ClientError(f"the report of broker {node_id} on its scrubs can't be read: {error}") from None
+
+
+def required_report(brokers: Brokers, node_id: int) -> ScrubReport:
+    """As `scrub_report`, but raises ClientError for a broker without one."""
+    report = scrub_report(brokers, node_id)
+    if report is None:
+        raise ClientError(HAS_NO_SCRUB)
+    return report
+
+
+def scrub_reports(brokers: Brokers) -> dict[int, ScrubReport]:
+    """Return the reports of the live brokers that have one. Raises ClientError."""
+    reports = {node_id: scrub_report(brokers, node_id) for node_id in brokers.node_ids()}
+    return {node_id: report for node_id, report in reports.items() if report is not None}
+
+
+def send_scrub(brokers: Brokers, node_id: int, action: ScrubAction, *, topic: str = "", partition: int = -1) -> int:
+    """Send RaftlogScrub, and return the number of the scrub. Raises ClientError.
+
+    Get the broker's report first: a broker without one closes the connection at this request.
+    """
+    request = {"action": int(action), "topic": topic, "partition_index": partition}
+    response = brokers.client(node_id).request_unadvertised(ApiKey.RAFTLOG_SCRUB, VERSION, request)
+    check(response.error_code)
+    return int(response.number)

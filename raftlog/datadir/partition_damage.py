@@ -1,0 +1,230 @@
+"""Finds damage in the partition logs of a log directory. Files are opened only for reading.
+
+The node may be running, or may have crashed. So a file counts as damaged only if neither a write
+that is going on nor a write that was not synced explains it.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import closing, suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final, NamedTuple, TypeVar
+
+from raftlog.core.log.epochs import EpochCache
+from raftlog.core.log.producers import ProducerStates
+from raftlog.datadir.stored import PartitionFiles, Segment
+from raftlog.ids import Offset, TopicPartition
+from raftlog.slices import at_once
+from raftlog.storage import checked_json, checkpoints
+from raftlog.storage.damage.inspection import MISSING_REASON, ExpectedSegment, Inspection, SegmentIndexes, inspect
+from raftlog.storage.damage.ranges import DAMAGE_FILE, DamagedRange, StoredDamage
+from raftlog.storage.damage.salvage import salvage
+from raftlog.storage.damage.segment_reader import Pace, SegmentReader
+from raftlog.storage.files import OsFile
+from raftlog.storage.indexes import AbortedIndex, OffsetIndex, TimeIndex
+from raftlog.storage.producer_snapshots import SNAPSHOT_SUFFIX
+from raftlog.storage.segment_checksums import NO_CHECKSUMS, SegmentChecksums
+from raftlog.storage.segment_files import (
+    ABORTED_INDEX_SUFFIX,
+    CHECKSUMS_SUFFIX,
+    INDEX_SUFFIX,
+    LOG_SUFFIX,
+    SWAP,
+    TIME_INDEX_SUFFIX,
+)
+from raftlog.system.files import native_path, open_file
+
+DIRECTORY_CHECKPOINTS: Final = (
+    checkpoints.RECOVERY_POINTS,
+    checkpoints.HIGH_WATERMARKS,
+    checkpoints.LOG_STARTS,
+    checkpoints.CLEANED_OFFSETS,
+    checkpoints.SEGMENT_COUNTS,
+    checkpoints.TOPIC_IDS,
+)
+
+Content = TypeVar("Content")
+
+
+class DamagedSegment(NamedTuple):
+    """A segment that is not intact. `lost` is empty if its own bytes are enough to repair it."""
+
+    path: str
+    problem: str
+    lost: tuple[range, ...]
+
+
+@dataclass
+class DirectoryCheck:
+    """Checks one log directory. Each method raises OSError and StorageError."""
+
+    path: Path
+    is_stopped_cleanly: bool = False
+    offsets: dict[str, Mapping[TopicPartition, Offset]] = field(default_factory=dict)  # By checkpoint.
+    damaged_files: list[str] = field(default_factory=list)  # A node can build these again.
+
+    def read_checkpoints(self) -> None:
+        self.is_stopped_cleanly = (self.path / checkpoints.CLEAN_SHUTDOWN).exists()
+        for name in DIRECTORY_CHECKPOINTS:
+            found = self.parse(self.path / name, lambda content: checkpoints.parse_offsets(content.decode()))
+            self.offsets[name] = found or {}
+
+    def parse(self, path: Path, parse: Callable[[bytes], Content], *, is_synced: bool = True) -> Content | None:
+        """Return the content of a small file, or None if it is missing or damaged."""
+        try:
+            with open(native_path(path), "rb", opener=open_file) as file:
+                return parse(file.read())
+        except (FileNotFoundError, PermissionError):  # The doctor reports files of another user.
+            return None
+        except (ValueError, OSError):
+            if is_synced:
+                self.damaged_files.append(str(path))
+            return None
+
+
+class LogCheck:
+    """Checks one log. Creating it reads the log's small files. Each method raises OSError and StorageError."""
+
+    def __init__(self, directory: DirectoryCheck, files: PartitionFiles, *, may_be_compacted: bool) -> None:
+        self.name = TopicPartition(files.topic, int(files.name.rpartition("-")[2]))
+        self.segments = [segment for segment in files.segments if Path(segment.path).stem.isdecimal()]
+        self._directory = directory
+        self._path = Path(files.path)
+        self._recovery_point = directory.offsets[checkpoints.RECOVERY_POINTS].get(self.name, 0)
+        self._log_start = directory.offsets[checkpoints.LOG_STARTS].get(self.name, 0)
+        was_compacted = self.name in directory.offsets[checkpoints.CLEANED_OFFSETS]
+        self._may_be_compacted = may_be_compacted or was_compacted
+
+        epochs = directory.parse(self._path / checkpoints.LEADER_EPOCHS, lambda content: EpochCache.from_text(content.decode()))
+        self._epochs = EpochCache() if epochs is None else epochs
+        stored = directory.parse(self._path / DAMAGE_FILE, lambda content: checked_json.decode(content, StoredDamage))
+        self.known_damage: tuple[DamagedRange, ...] = () if stored is None else stored.ranges
+
+    async def check_segment(self, place: int, pace: Pace) -> DamagedSegment | None:
+        """Read the segment at this place in `segments`, with its other files."""
+        path = Path(self.segments[place].path)
+        is_synced = self._is_synced(place)
+        expected = self._expected(place)
+        indexes = self._indexes(path, is_synced=is_synced)
+        self._directory.parse(path.with_suffix(SNAPSHOT_SUFFIX), _parse_producers, is_synced=self._directory.is_stopped_cleanly)
+        with suppress(FileNotFoundError, PermissionError):  # A running node has deleted it.
+            with closing(_reader_of(path, pace)) as reader:
+                found = await inspect(reader, expected, indexes)
+            damage = await self._damage_in(path, expected, found)
+            wrong_files = list(self._wrong_files(path, found)) if is_synced else []
+            if (damage is not None or wrong_files) and not self._has_changed(place):
+                self._directory.damaged_files += wrong_files
+                return damage
+        return None
+
+    def _is_synced(self, place: int) -> bool:
+        """True if the segment, its indexes and its leader epochs were all written."""
+        if self._directory.is_stopped_cleanly:
+            return True
+        return place + 1 < len(self.segments) and _base_of(self.segments[place + 1]) < self._recovery_point
+
+    def _expected(self, place: int) -> ExpectedSegment:
+        segment = self.segments[place]
+        is_last = place == len(self.segments) - 1
+        is_synced = self._is_synced(place)
+        checksums = self._directory.parse(Path(segment.path).with_suffix(CHECKSUMS_SUFFIX), _parse_checksums, is_synced=is_synced)
+        return ExpectedSegment(
+            base_offset=_base_of(segment),
+            end_offset=self._recovery_point if is_last else _base_of(self.segments[place + 1]),
+            size_bytes=segment.size_bytes,
+            epochs=self._epochs if is_synced else EpochCache(),
+            is_closed=is_synced or not is_last,  # After a clean stop, the log ends at its recovery point.
+            is_end_known=not is_last,
+            layout=None if is_last else (checksums or NO_CHECKSUMS).layout,
+            may_be_compacted=self._may_be_compacted and not is_last,
+        )
+
+    def _indexes(self, path: Path, *, is_synced: bool) -> SegmentIndexes | None:
+        if not is_synced:
+            return None
+        base_offset = int(path.stem)
+        parse = self._directory.parse
+        offsets = parse(path.with_suffix(INDEX_SUFFIX), lambda content: OffsetIndex.parse(base_offset, content))
+        times = parse(path.with_suffix(TIME_INDEX_SUFFIX), lambda content: TimeIndex.parse(base_offset, content))
+        aborted = parse(path.with_suffix(ABORTED_INDEX_SUFFIX), AbortedIndex.parse)
+        return SegmentIndexes(
+            offsets=OffsetIndex(base_offset) if offsets is None else offsets,
+            times=TimeIndex(base_offset) if times is None else times,
+            aborted=AbortedIndex() if aborted is None else aborted,
+            are_complete=False,  # An index that lacks entries only makes reads slower.
+        )
+
+    def _wrong_files(self, path: Path, found: Inspection) -> Iterator[str]:
+        if found.problem is not None:
+            return
+        if found.are_indexes_wrong:
+            yield f"{path.with_suffix(INDEX_SUFFIX)} or {TIME_INDEX_SUFFIX}"
+        if found.is_aborted_wrong:
+            yield str(path.with_suffix(ABORTED_INDEX_SUFFIX))
+        if found.are_epochs_wrong:
+            yield str(self._path / checkpoints.LEADER_EPOCHS)
+
+    async def _damage_in(self, path: Path, expected: ExpectedSegment, found: Inspection) -> DamagedSegment | None:
+        if found.problem is None:
+            missing = tuple(offsets for offsets in self._undeleted(found.missing) if not self._is_known(offsets))
+            return DamagedSegment(str(path), MISSING_REASON, missing) if missing else None
+        if found.is_layout_wrong:  # Some batch has a wrong offset, and nothing says which.
+            return DamagedSegment(str(path), found.problem, (range(expected.base_offset, expected.end_offset),))
+
+        lost: list[range] = []
+        is_corrected = False
+        next_offset = expected.base_offset
+        with closing(_reader_of(path, None)) as reader:
+            async for piece in salvage(reader, expected, ends_early=False):
+                if isinstance(piece, range):
+                    lost.append(piece)
+                else:
+                    is_corrected |= piece.is_corrected
+                    next_offset = piece.header.end_offset
+        if not expected.is_end_known:
+            if expected.is_closed and next_offset < expected.end_offset:
+                lost.append(range(next_offset, expected.end_offset))
+            if not lost and not is_corrected:
+                return None  # A torn end, which the next start cuts off.
+        return DamagedSegment(str(path), found.problem, self._undeleted(lost))
+
+    def _undeleted(self, ranges: list[range]) -> tuple[range, ...]:
+        kept = (range(max(offsets.start, self._log_start), offsets.stop) for offsets in ranges)
+        return tuple(offsets for offsets in kept if offsets)
+
+    def _is_known(self, offsets: range) -> bool:
+        return any(known.overlaps(offsets) for known in self.known_damage)
+
+    def _has_changed(self, place: int) -> bool:
+        """True if a running node has cut, compacted or repaired the segment since it was listed."""
+        names = os.listdir(native_path(self._path))
+        if any(name.endswith(SWAP) for name in names):
+            return True
+        segment = self.segments[place]
+        state = os.stat(native_path(segment.path))
+        if place == len(self.segments) - 1:
+            return state.st_size < segment.size_bytes
+        name = os.path.basename(segment.path)
+        next_name = min((other for other in names if other.endswith(LOG_SUFFIX) and other > name), default=None)
+        is_same_file = (state.st_size, state.st_mtime) == (segment.size_bytes, segment.modified_s)
+        return not is_same_file or next_name != os.path.basename(self.segments[place + 1].path)
+
+
+def _reader_of(path: Path, pace: Pace | None) -> SegmentReader:
+    file = OsFile(str(path), open_file(native_path(path), os.O_RDONLY))
+    return SegmentReader(file, pace=pace)
+
+
+def _base_of(segment: Segment) -> Offset:
+    return int(Path(segment.path).stem)
+
+
+def _parse_checksums(content: bytes) -> SegmentChecksums:
+    return checked_json.decode(content, SegmentChecksums)
+
+
+def _parse_producers(content: bytes) -> ProducerStates:
+    return at_once(ProducerStates.from_snapshot(content, end_offset=0, now_ms=0))

@@ -1,0 +1,216 @@
+"""What an operator sees of damaged files: `cluster scrub`, `topics accept-loss`, `doctor`, the metrics and the console."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+from unittest import mock
+
+import pytest
+from starlette.testclient import TestClient
+
+from raftlog import Admin, ClientError, NotFound, Record
+from raftlog.admin import losses, scrubbing
+from raftlog.broker.repair import healer
+from raftlog.broker.repair.scrubber import Scrubber
+from raftlog.client.brokers import Brokers
+from raftlog.client.session import Session
+from raftlog.console.server import make_app
+from raftlog.ids import TopicPartition
+from raftlog.protocol import scrub_report
+from raftlog.server.metrics.families import families
+from raftlog.slices import at_once
+from raftlog.testing import Cluster
+from tests.in_process import run_here
+from tests.json_fields import check_fields
+from tests.waiting import PATIENT, catch_up, eventually
+
+RECORD_COUNT = 12
+
+
+class Site:
+    """Three nodes with the topic `orders` on the first two. Each record is a batch, and three are a segment."""
+
+    def __init__(self, cluster: Cluster, admin: Admin) -> None:
+        self.cluster = cluster
+        self.admin = admin
+
+    def fill(self, replicas: tuple[int, ...] = (1, 2), **configs: str) -> None:
+        configs = {"segment.bytes": "1200", "min.insync.replicas": "1", **configs}
+        self.admin.create_topic("orders", assignment=[list(replicas)], configs=configs)
+        catch_up(self.cluster)
+        for offset in range(RECORD_COUNT):
+            self.admin.produce("orders", [Record(key=b"%d" % offset, value=value_of(offset))])
+
+    def directory(self, node_id: int) -> Path:
+        return Path(self.cluster.node(node_id).logs.directories[0].path)
+
+    def damage(self, node_id: int, offset: int) -> None:
+        value = value_of(offset)
+        (path,) = (path for path in self.directory(node_id).glob("orders-0/*.log") if value in path.read_bytes())
+        position = path.read_bytes().index(value)
+        with path.open("r+b") as file:
+            file.seek(position)
+            file.write(b"!")
+
+    def run(self, *arguments: str, status: int = 0) -> tuple[str, str]:
+        return run_here("-b", self.cluster.bootstrap_servers, *arguments, status=status)
+
+    def json(self, *arguments: str, status: int = 0) -> Any:
+        return json.loads(self.run("--json", *arguments, status=status)[0])
+
+    def findings(self, check: str) -> list[Any]:
+        return [finding for finding in self.admin.diagnose() if finding.check == check]
+
+    def offsets(self) -> list[int]:
+        return [record.offset for record in self.admin.consume("orders")]
+
+    def broker_page(self, node_id: int) -> str:
+        app = make_app(Session(self.cluster.bootstrap_servers, timeout_s=60))
+        with TestClient(app, base_url="http://localhost") as browser:
+            return browser.get(f"/brokers/{node_id}").text
+
+    def metric(self, node_id: int, name: str, **labels: str) -> float:
+        node = self.cluster.node(node_id)
+        samples = [sample for family in self.cluster.run(lambda: at_once(families(node))) for sample in family.samples]
+        return sum(sample.value for sample in samples if sample.name == name and labels.items() <= sample.labels.items())
+
+
+def value_of(offset: int) -> bytes:
+    return b"<%03d>" % offset * 60
+
+
+@pytest.fixture
+def site() -> Iterator[Site]:
+    with (
+        mock.patch.object(healer, "BACKOFF_S_MIN", 0.02),
+        Cluster(3, PATIENT) as cluster,
+        Admin(cluster.bootstrap_servers) as admin,
+    ):
+        yield Site(cluster, admin)
+
+
+def test_a_scrub_repairs_a_replica_and_all_tools_show_it(site: Site) -> None:
+    site.fill()
+    assert [row["scrubbed_ms"] for row in site.json("cluster", "log-dirs")["directories"]] == [None] * 3
+    site.damage(1, 4)
+
+    result = site.json("cluster", "scrub")
+    check_fields("cluster scrub", result)
+    (found,) = result["damage"]
+    assert result["intact"]
+    assert (found["broker"], found["state"], found["topic"]) == (1, "repaired", "orders")
+    assert found["start_offset"] <= 4 < found["end_offset"]
+    assert site.offsets() == list(range(RECORD_COUNT))
+
+    assert all(row["scrubbed_ms"] for row in site.json("cluster", "log-dirs")["directories"])
+    notes = site.admin.diagnose().notes
+    assert sum("was last scrubbed" in note for note in notes) == 3
+    assert any(note.startswith("broker 1 repaired offsets 3 to 5 of orders-0") for note in notes)
+    assert site.metric(1, "kafka_log_repairs_total", outcome="repaired") == 1
+    assert site.metric(1, "kafka_log_scrub_bytes_total") >= result["brokers"][0]["checked_bytes"] > 0
+    assert site.metric(1, "kafka_log_scrub_completed_timestamp_seconds") > 0
+    assert site.run("cluster", "scrub", "orders")[0].endswith(" on 2 brokers: no damage was found\n")
+
+    page = site.broker_page(1)
+    assert ">repaired</span>" in page
+    assert "Last scrub" in page
+    assert "none yet" not in page
+
+    (kept,) = site.directory(1).glob("orders-0/*.damaged")
+    out, errors = run_here("log", "dump", str(kept), status=1)
+    assert "offset=5" in out
+    assert "damaged at byte" in errors
+
+
+def test_readers_pass_lost_offsets_only_after_consent(site: Site) -> None:
+    site.fill()
+    site.damage(1, 4)
+    site.damage(2, 4)
+    assert "damage is left" in site.run("cluster", "scrub", "orders", status=1)[1]
+    (finding,) = eventually(lambda: [each for each in site.findings("damage") if "no intact copy" in each.text])
+    assert finding.level == "problem"
+    assert finding.text.endswith("offsets 4 to 4 on broker 1; offsets 4 to 4 on broker 2")
+    assert [fix.command for fix in finding.fixes] == ["raftlog topics accept-loss orders:0"]
+    assert site.metric(2, "kafka_log_damaged_partitions") == 1
+    assert ">no copy</span>" in site.broker_page(2)
+    assert "placeholder=missing" in run_here("log", "dump", str(site.directory(1) / "orders-0"))[0]
+    assert "offsets 4 to 4 of" in run_here("doctor", str(site.directory(1)), status=4)[0]
+
+    assert "4 to 4" in site.run("topics", "accept-loss", "orders:0", "--dry-run")[0]
+    with mock.patch("raftlog_cli.terminal.output.is_refused", return_value=True):
+        assert "nothing was done" in site.run("topics", "accept-loss", "orders:0", status=1)[1]
+    assert site.findings("damage")
+
+    result = site.json("topics", "accept-loss", "orders:0", "--yes")
+    check_fields("topics accept-loss", result)
+    assert [(each["broker"], each["start_offset"], each["end_offset"]) for each in result["damage"]] == [(1, 4, 5), (2, 4, 5)]
+    assert site.offsets() == [offset for offset in range(RECORD_COUNT) if offset != 4]
+    assert not site.findings("damage")
+    assert site.run("topics", "accept-loss", "orders")[0] == "no offsets are damaged\n"
+
+
+def test_no_loss_is_accepted_while_a_replica_is_down(site: Site) -> None:
+    site.fill()
+    site.cluster.stop(2)
+    eventually(lambda: site.admin.list_brokers()[1].is_fenced)
+    catch_up(site.cluster)
+    site.damage(1, 4)
+
+    assert "the scrub of broker 2 is not complete: it is down" in site.run("cluster", "scrub", status=1)[1]
+    (finding,) = site.findings("damage")
+    assert "can't be repaired yet" in finding.text
+    assert "broker 2" in finding.meaning
+    assert "broker 2 may have a copy of orders-0, but it is down" in site.run("topics", "accept-loss", "orders", "--yes", status=1)[1]
+    with pytest.raises(ClientError, match="force=True"):
+        site.admin.accept_loss("orders")
+
+    assert "Warning: broker 2 may have a copy" in site.run("topics", "accept-loss", "orders", "--force")[1]
+    assert len(site.offsets()) == RECORD_COUNT - 1
+
+
+def test_offsets_that_were_not_shown_are_not_given_up(site: Site) -> None:
+    site.fill(replicas=(1,))
+    site.damage(1, 1)
+    site.admin.scrub("orders")
+    with Brokers(Session(site.cluster.bootstrap_servers)) as brokers:
+        shown = losses.find_loss(brokers, [TopicPartition("orders", 0)])
+        site.damage(1, 7)
+        site.admin.scrub("orders")
+        with pytest.raises(ClientError, match="more damage in orders-0 meanwhile"):
+            losses.accept(brokers, shown, force=True)
+    assert [found.start_offset for found in site.admin.accept_loss("orders", dry_run=True).damage] == [1, 7]
+
+
+def test_a_compacted_log_without_a_whole_copy_is_kept_and_explained(site: Site) -> None:
+    site.fill(**{"cleanup.policy": "compact"})
+    site.damage(1, 1)
+    site.damage(2, 7)
+    site.admin.scrub("orders")
+    (finding,) = eventually(lambda: [each for each in site.findings("damage") if "no replica that is whole" in each.text])
+    assert "All copies are kept" in finding.meaning
+    assert "a deleted key, may come back" in site.run("topics", "accept-loss", "orders")[1]
+    assert len(site.offsets()) >= RECORD_COUNT - 1
+
+
+def test_brokers_that_are_not_scrubbed_are_named(site: Site) -> None:
+    with pytest.raises(NotFound):
+        site.admin.scrub("orders")
+    with mock.patch.object(scrub_report, "CONFIG_NAME", "unknown"):  # The brokers leave the config out, as Kafka does.
+        assert "broker 3 is not complete: it runs Apache Kafka or an earlier release" in site.run("cluster", "scrub", status=1)[1]
+    with mock.patch.object(scrubbing, "_wait", side_effect=KeyboardInterrupt):
+        assert "scrubs that have begun continue" in site.run("cluster", "scrub", status=130)[1]
+
+    site.fill(replicas=(2,))
+    restarts = [2]
+
+    def restart_once(_: object) -> None:
+        if restarts:
+            site.cluster.stop(restarts.pop())
+            site.cluster.restart(2)
+
+    with mock.patch.object(Scrubber, "request", return_value=1000):  # It never ends.
+        (broker,) = site.admin.scrub("orders", progress=restart_once).brokers
+    assert broker.error == scrubbing.WAS_RESTARTED

@@ -1,0 +1,151 @@
+"""What the doctor says about the damage that brokers report, and about damaged files of a node."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from raftlog.core.log.checkpoint_text import format_checkpoint, with_checksum
+from raftlog.doctor import partition_files
+from raftlog.doctor.checks import examine
+from raftlog.doctor.diagnosis import diagnose_directory
+from raftlog.doctor.facts import Broker, Facts, Partition, Scrubs
+from raftlog.doctor.findings import Level
+from raftlog.ids import TopicPartition
+from raftlog.protocol.batches import Record, encode_batch
+from raftlog.protocol.health_report import HealthReport
+from raftlog.protocol.scrub_report import DiskScrub, OpenDamage, ScrubReport
+from tests.in_process import run_here
+
+DAY_MS = 86_400_000
+NOW_MS = 100 * DAY_MS
+
+
+def facts_with(report: ScrubReport, *, on_broker: int = 1, isr: tuple[int, ...] = (1, 2)) -> Facts:
+    return Facts(
+        brokers={node: Broker(node, "host", 9090 + node) for node in (1, 2)},
+        partitions=[Partition(TopicPartition("orders", 0), 1, (1, 2), isr)],
+        scrubs=Scrubs({on_broker: report}, NOW_MS),
+    )
+
+
+def damaged(*, has_no_copy: bool = False, obstacle: str = "") -> ScrubReport:
+    found = OpenDamage(
+        topic="orders", partition=0, start_offset=10, end_offset=20, reason="bad", has_no_copy=has_no_copy, needs_whole_copy=False, obstacle=obstacle
+    )
+    return ScrubReport(damage=(found,), damage_count=1)
+
+
+@pytest.mark.parametrize(
+    ("report", "on_broker", "level", "commands"),
+    [
+        (damaged(), 1, Level.WARNING, []),
+        (damaged(obstacle="no room"), 2, Level.WARNING, []),
+        (damaged(obstacle="no room"), 1, Level.PROBLEM, ["raftlog topics accept-loss orders:0 --force"]),
+        (damaged(has_no_copy=True), 1, Level.PROBLEM, ["raftlog topics accept-loss orders:0"]),
+    ],
+)
+def test_damage_is_a_problem_if_readers_wait_for_the_operator(report: ScrubReport, on_broker: int, level: Level, commands: list[str]) -> None:
+    (finding,) = examine(facts_with(report, on_broker=on_broker))
+    assert (finding.level, [fix.command for fix in finding.fixes]) == (level, commands)
+    assert f"offsets 10 to 19 on broker {on_broker}" in finding.text
+    assert report.damage[0].obstacle in finding.meaning
+
+
+def test_a_follower_is_not_blamed_for_the_damage_of_its_leader() -> None:
+    (finding,) = examine(facts_with(damaged(has_no_copy=True), isr=(1,)))
+    assert "keep broker 2 from catching up" in finding.meaning
+    assert [finding.check for finding in examine(facts_with(ScrubReport(), isr=(1,)))] == ["under-replicated"]
+
+
+@pytest.mark.parametrize(("interval_days", "age_days", "checks"), [(7, 13, []), (7, 15, ["scrubs"]), (0, 50, [])])
+def test_a_scrub_is_overdue_after_two_intervals(interval_days: int, age_days: int, checks: list[str]) -> None:
+    disks = (DiskScrub(path="/a", checked_ms=NOW_MS - age_days * DAY_MS), DiskScrub(path="/new"))
+    facts = facts_with(ScrubReport(interval_ms=interval_days * DAY_MS, disks=disks))
+    assert [finding.check for finding in examine(facts)] == checks
+
+
+def test_a_cleaner_that_has_given_up_is_named() -> None:
+    report = HealthReport.parse(HealthReport(uncleanable=("users-3",), uncleanable_count=1).format())
+    (finding,) = examine(Facts(health={2: report}))
+    assert finding.text == "broker 2 no longer compacts 1 partition: users-3"
+
+
+# --- files ---
+
+
+def batch_at(offset: int) -> bytes:
+    content = bytearray(encode_batch([Record(0, 1000, None, b"x" * 100)]))
+    content[:8] = offset.to_bytes(8, "big")
+    content[12:16] = bytes(4)  # The leader epoch.
+    return bytes(content)
+
+
+BATCH_BYTES = len(batch_at(0))
+CLOSED = f"orders-0/{0:020}.log"
+ACTIVE = f"orders-0/{5:020}.log"
+
+
+@pytest.fixture
+def node(tmp_path: Path) -> Path:
+    """A log directory after a clean stop. Its log has two segments with five batches each."""
+    (tmp_path / "orders-0").mkdir()
+    (tmp_path / CLOSED).write_bytes(b"".join(map(batch_at, range(5))))
+    (tmp_path / ACTIVE).write_bytes(b"".join(map(batch_at, range(5, 10))))
+    (tmp_path / "orders-0/leader-epoch-checkpoint").write_text(with_checksum(format_checkpoint([(0, 0)])))
+    (tmp_path / "recovery-point-offset-checkpoint").write_text(with_checksum(format_checkpoint([("orders", 0, 10)])))
+    (tmp_path / ".kafka_cleanshutdown").touch()
+    return tmp_path
+
+
+def flipped(position: int) -> Callable[[bytes], bytes]:
+    return lambda content: content[:position] + bytes([content[position] ^ 1]) + content[position + 1 :]
+
+
+def change(path: Path, how: Callable[[bytes], bytes]) -> None:
+    path.write_bytes(how(path.read_bytes() if path.exists() else b""))
+
+
+def texts(node: Path, **options: bool) -> list[str]:
+    return [finding.text for finding in diagnose_directory(node, **options) if finding.check == "files"]
+
+
+@pytest.mark.parametrize(
+    ("name", "how", "text"),
+    [
+        (CLOSED, flipped(2 * BATCH_BYTES + 80), "offsets 2 to 2 in {} are damaged"),
+        (CLOSED, flipped(2 * BATCH_BYTES + 5), "{} is damaged"),  # The base offset can be corrected.
+        (CLOSED, lambda content: content[: 3 * BATCH_BYTES + 20], "offsets 3 to 4 in {} are damaged"),
+        (ACTIVE, flipped(BATCH_BYTES + 80), "offsets 6 to 6 in {} are damaged"),
+        (ACTIVE, lambda content: content[: 3 * BATCH_BYTES], "offsets 8 to 9 in {} are damaged"),
+        ("orders-0/leader-epoch-checkpoint", lambda content: bytes(len(content)), "{} is damaged"),
+        ("orders-0/leader-epoch-checkpoint", flipped(4), "{} is damaged"),
+        ("orders-0/raftlog-damage.json", lambda _: b"{}", "{} is damaged"),
+        ("recovery-point-offset-checkpoint", flipped(13), "{} is damaged"),
+    ],
+)
+def test_a_damaged_file_is_named_and_not_changed(node: Path, name: str, how: Callable[[bytes], bytes], text: str) -> None:
+    assert texts(node) == []
+    change(node / name, how)
+    before = {path: path.read_bytes() for path in node.rglob("*") if path.is_file()}
+    assert any(found.startswith(text.format(node / name)) for found in texts(node))
+    assert {path: path.read_bytes() for path in node.rglob("*") if path.is_file()} == before
+
+
+def test_an_unfinished_write_is_no_damage(node: Path) -> None:
+    (node / ".kafka_cleanshutdown").unlink()
+    change(node / ACTIVE, lambda content: content + batch_at(10)[:70])
+    assert texts(node, scrub=True) == []
+
+
+def test_only_a_scrub_reads_beyond_the_budget(node: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(partition_files, "READ_BYTES_MAX", 0)
+    change(node / CLOSED, flipped(80))
+    (note,) = diagnose_directory(node).notes
+    assert note.startswith("only 0 B of ")
+    assert "--scrub" in note
+    assert texts(node) == []
+    assert "offsets 0 to 0 in" in run_here("doctor", str(node), "--scrub", status=1)[0]
+    assert "--scrub needs DIR" in run_here("doctor", "--scrub", status=2)[1]
