@@ -93,6 +93,7 @@ ELSEWHERE = {
         "need open transactions: test_cli_transactions.py",
     ),
     "doctor": "has an exit status for what it finds: test_cli_doctor_clusters.py",
+    **dict.fromkeys(("cluster scrub", "topics accept-loss"), "need damaged files: test_damage_commands.py"),
     "cluster unregister": "needs a broker that is down: test_cli_cluster.py",
     **dict.fromkeys(("cluster add", "cluster decommission", "cluster replace"), "need another node: test_cli_growth.py"),
     **dict.fromkeys(("migrate to-kafka", "migrate from-kafka"), "examine a stopped node: test_migration.py"),
@@ -157,6 +158,8 @@ def test_the_keys_of_json_output(cli: CommandLine, tmp_path: Path) -> None:
             found |= {field for item in items for field in fields(item, name)}
     assert compare(CONTRACT, found)[0] == set()
     assert {field.partition(".")[0] for field in FIELDS.read_text(encoding="utf-8").splitlines()} <= CONTRACT.keys() | {
+        "cluster scrub",
+        "topics accept-loss",
         "disk free",
         "doctor",
         "down",

@@ -29,6 +29,7 @@ from raftlog.doctor.facts import (
     Quorum,
     Reading,
     SetAside,
+    Scrubs,
     Setting,
     Voter,
 )
@@ -40,6 +41,7 @@ from raftlog.protocol.aside_report import AsideReport, Kept, Waiting
 from raftlog.protocol.clocks import CONFIG_NAME as CLOCK_CONFIG_NAME
 from raftlog.protocol.clocks import ClockReport
 from raftlog.protocol.health_report import HealthReport, HungDisk
+from raftlog.protocol.scrub_report import DiskScrub, OpenDamage, ScrubReport
 
 GIB = 1 << 30
 HOUR_S = 3600.0
@@ -94,6 +96,7 @@ HEALTHY = Facts(
     damages=[],
 )
 
+LOST_OFFSETS = OpenDamage(topic="orders", partition=0, start_offset=10, end_offset=20, reason="bad", has_no_copy=True, needs_whole_copy=False)
 WRONG: dict[str, tuple[dict[str, Any], list[str]]] = {
     "certificates": (
         {"brokers": {4: Broker(4, "west", 9092, silence="the TLS handshake failed: its certificate is not valid: certificate has expired")}},
@@ -143,6 +146,21 @@ WRONG: dict[str, tuple[dict[str, Any], list[str]]] = {
     "hung-disks": (
         {"health": {1: HealthReport(), 2: HealthReport(HungDisk("/srv", 45_000))}},
         ["the disk of broker 2 hangs: /srv has not answered for 45s"],
+    ),
+    "damage": (
+        {"scrubs": Scrubs({1: ScrubReport(damage=(LOST_OFFSETS,), damage_count=3)}, now_ms=0)},
+        [
+            "partition orders-0 is damaged, and has no intact copy: offsets 10 to 19 on broker 1",
+            "broker 1 has 2 more damaged ranges than it can list",
+        ],
+    ),
+    "scrubs": (
+        {"scrubs": Scrubs({1: ScrubReport(interval_ms=1000, disks=(DiskScrub(path="/srv", checked_ms=0),))}, now_ms=86_400_000)},
+        ["the scrub of /srv on broker 1 is overdue: the last one ended 1d 0h ago"],
+    ),
+    "cleaner": (
+        {"health": {2: HealthReport.parse(HealthReport(uncleanable=("users-3",), uncleanable_count=1).format())}},
+        ["broker 2 no longer compacts 1 partition: users-3"],
     ),
     "unreachable-leaders": (
         {

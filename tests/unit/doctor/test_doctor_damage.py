@@ -67,12 +67,6 @@ def test_a_scrub_is_overdue_after_two_intervals(interval_days: int, age_days: in
     assert [finding.check for finding in examine(facts)] == checks
 
 
-def test_a_cleaner_that_has_given_up_is_named() -> None:
-    report = HealthReport.parse(HealthReport(uncleanable=("users-3",), uncleanable_count=1).format())
-    (finding,) = examine(Facts(health={2: report}))
-    assert finding.text == "broker 2 no longer compacts 1 partition: users-3"
-
-
 # --- files ---
 
 
