@@ -52,7 +52,8 @@ def corrupt(segments: Mapping[str, list[Target]], chance: random.Random) -> list
     lines = []
     kinds = cycle(chance.sample(KINDS, len(KINDS)))
     for (name, targets), kind in zip(sorted(segments.items()), kinds, strict=False):
-        target = chance.choice(targets)
+        whole = [target for target in targets if target.is_whole_segment]
+        target = chance.choice(whole if whole and kind is _cut else targets)
         with target.path.open("r+b") as file:
             lines.append(f"{name}/{target.path.name}: {kind(file, target, chance)}")
     return lines

@@ -77,5 +77,6 @@ def show(result: Scrub) -> None:
     open_count = sum(found.is_open for found in result.damage)
     summary = "no damage was found"
     if result.damage:
-        summary = f"{len(result.damage) - open_count:,} repaired, {open_count:,} still damaged"
+        repaired_count = sum(found.state in ("repaired", "rebuilt") for found in result.damage)
+        summary = f"{repaired_count:,} repaired, {open_count:,} still damaged"
     print_text(f"checked {size} on {counted(complete_count, 'broker')}: {summary}")

@@ -67,7 +67,7 @@ class TestScenarios:
 
     def test_every_action_is_used_by_a_scenario(self) -> None:
         used = {step.do for one in scenario.load_all().values() for part in one.rounds for step in part.steps}
-        assert used == set(scenario.ACTIONS) - {"stop"}
+        assert used == set(scenario.ACTIONS)
 
     @pytest.mark.parametrize(
         ("text", "says"),

@@ -28,8 +28,8 @@ from raftlog.doctor.facts import (
     Partition,
     Quorum,
     Reading,
-    SetAside,
     Scrubs,
+    SetAside,
     Setting,
     Voter,
 )

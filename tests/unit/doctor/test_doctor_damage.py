@@ -15,7 +15,6 @@ from raftlog.doctor.facts import Broker, Facts, Partition, Scrubs
 from raftlog.doctor.findings import Level
 from raftlog.ids import TopicPartition
 from raftlog.protocol.batches import Record, encode_batch
-from raftlog.protocol.health_report import HealthReport
 from raftlog.protocol.scrub_report import DiskScrub, OpenDamage, ScrubReport
 from tests.in_process import run_here
 
