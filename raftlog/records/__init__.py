@@ -21,6 +21,7 @@ fetching.py     reads a few records for the console                      open_re
 
 Text
 text.py         records from and to lines, JSON and CSV                  csv_output.py   records as rows
+declared_types.py    parses --types                                      typed_cells.py  gives these types to the cells of a CSV
 
 Schemas
 registry_access.py    finds a schema registry                            registry.py     its client

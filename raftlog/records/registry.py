@@ -117,7 +117,11 @@ class SchemaRegistry:
         if latest is None:
             return []
         numbers = sorted(self._ask(lambda: self._client.get_versions(latest.subject)), reverse=True)
-        found = (self._ask(partial(self._client.get_version, latest.subject, number)) for number in numbers)
+        requests = [partial(self._client.get_version, latest.subject, number) for number in numbers]
+        found = list(map(self._ask, requests))
+        if any(each.schema_id is None for each in found):  # The client keeps a schema that it has fetched by its id without that id.
+            self._client.clear_caches()  # type: ignore[no-untyped-call]
+            found = list(map(self._ask, requests))
         return [IdInSubject(int(each.schema_id or 0), subject_of(topic, part)) for each in found]
 
     def format_for(self, topic: str, schema_file: Path | None, *, argument: str) -> Format | None:
@@ -193,6 +197,17 @@ class SchemaRegistry:
             raise ClientError(f"the newest schema of {topic}-{part} can't be used: {error}") from None
         return [schema_id]
 
+    def newest_of_subject(self, subject: str) -> Schema:
+        """Return the newest schema of any subject. Raises ClientError."""
+        try:
+            schema = self._with_references(_stored(self._ask(lambda: self._client.get_latest_version(subject))))
+            format_of(schema)
+        except Missing:
+            raise ClientError(f"the schema registry has no subject {subject}") from None
+        except ValueError as error:
+            raise ClientError(f"the newest schema of {subject} can't be used: {error}") from None
+        return schema
+
     def _latest(self, topic: str, part: Part) -> Any:
         """A registry also looks in other contexts. A schema for keys counts only in the context of the one for the values."""
         try:
@@ -204,18 +219,8 @@ class SchemaRegistry:
 
     def _registered(self, subject: str, file: Path, argument: str) -> SchemaId:
         """Add a schema to a subject, unless it is there. Raises ClientError."""
-        kind = KINDS.get(file.suffix.lower())
-        if kind is None:
-            raise InvalidArgument(f"{argument}{file}: the name must end in .avsc for Avro, .json for JSON Schema, or .proto for Protobuf")
-        try:
-            schema = Schema(kind, read_text(file), {})
-        except (OSError, NotText) as error:
-            raise file_error(file, error) from None
-        try:
-            found = format_of(schema)  # Finds mistakes before the schema is registered.
-        except ValueError as error:
-            raise ClientError(f"the schema is not valid {kind}: {error}") from None
-        number: int = self._ask(lambda: self._client.register_schema(subject, Stored(schema.text, kind)))
+        schema, found = read_schema(file, argument=argument)  # Finds mistakes before the schema is registered.
+        number: int = self._ask(lambda: self._client.register_schema(subject, Stored(schema.text, schema.kind)))
         self.codec.add(IdInSubject(number, subject), schema, found)
         return IdInSubject(number, subject)
 
@@ -264,6 +269,22 @@ class SchemaRegistry:
         except Exception as error:  # The HTTP client has many types of errors.
             raise Unreachable(f"the schema registry at {self._url} can't be reached: {error}") from None
         raise kind(f"schema registry {self._url}: {reason}")
+
+
+def read_schema(file: Path, *, argument: str) -> tuple[Schema, Format]:
+    """Return the schema in a file, also parsed. Errors call the file `argument`. Raises ClientError."""
+    kind = KINDS.get(file.suffix.lower())
+    if kind is None:
+        raise InvalidArgument(f"{argument}{file}: the name must end in .avsc for Avro, .json for JSON Schema, or .proto for Protobuf")
+    try:
+        schema = Schema(kind, read_text(file), {})
+    except (OSError, NotText) as error:
+        raise file_error(file, error) from None
+    try:
+        found = format_of(schema)
+    except ValueError as error:
+        raise ClientError(f"the schema is not valid {kind}: {error}") from None
+    return schema, found
 
 
 def _stored(version: Any) -> Stored:

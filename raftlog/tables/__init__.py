@@ -6,12 +6,13 @@ Reading
 table.py        a topic as a table: its batches, and their offsets       scan.py         fetches records between offsets
 sampling.py     chooses the columns                                      unpacking.py    the records of many batches at once
 decoding.py     turns keys or values into these columns                  cursor.py       reads many byte strings at once
+origin.py       finds the schema of each key or value                    declared.py     the types that the user has declared
 formats/        the types of each format, and its values in them
 
 SQL
 sql.py          runs a query with DuckDB                                 conditions.py   what a condition leaves of a topic
 confinement.py  keeps a query from files and addresses                   duckdb_types.py what DuckDB loses on the way to Arrow
-query_thread.py waits for DuckDB, and interrupts it
+query_thread.py waits for DuckDB, and interrupts it                      sql_times.py    the times that DuckDB can't compute with
 
 Writing
 writing.py      rows as records                                          rows.py         Arrow's values as JSON

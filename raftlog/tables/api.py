@@ -37,6 +37,7 @@ def read(
     until: datetime | str | int | None = None,
     latest: bool = False,
     sample: int = SAMPLE_DEFAULT,
+    types: Any = None,
     registry: str | None = None,
     bootstrap_servers: str | Iterable[str] | None = None,
     client_config: str | os.PathLike[str] | Mapping[str, str | int | bool] | None = None,
@@ -47,6 +48,9 @@ def read(
     The fields of the values are columns, with the types of all versions of their schema. The types of plain JSON are inferred from about
     `sample` records. `_partition`, `_offset`, `_timestamp`, `_key`, `_headers` and `_tombstone` follow. A field that does not fit its
     column is null; its row then has the reason in `_error` and the bytes in `_raw_key` or `_raw_value`, and a RuntimeWarning counts such rows.
+
+    `types` declares types instead: a dict such as `{"price": "decimal(12,2)"}`, a `pyarrow.Schema`, or what `--types` takes, such as
+    `"order.avsc"` or `"subject:orders-value"`. A list combines these. A declared schema also decodes values without the registry's prefix.
 
     `since` and `until` select records by their time; `until` is exclusive. `latest` keeps only the last of them for each key in its
     partition, unless that is a tombstone. It holds all keys in memory. Otherwise, the memory does not grow with the topic.
@@ -64,12 +68,13 @@ def read(
         client = stack.enter_context(_connect("raftlog.read", bootstrap_servers, client_config, timeout_s))
         import pyarrow
 
+        from .declared import wanted_in_python
         from .frames import marked_for_pandas
         from .table import Cut, batches_of
 
         found = client.find(one_name(topic, "topic"), partitions)
         offsets = client.offsets_since(found, found.offsets, since_ms)
-        table = client.open(found, events, registry=registry, sample=count, within=offsets)
+        table = client.open(found, events, registry=registry, sample=count, within=offsets, wanted=wanted_in_python(types))
         stack.pop_all()
 
     def batches() -> Iterator[pyarrow.RecordBatch]:

@@ -21,6 +21,7 @@ from raftlog.records.reader import Events
 from raftlog.records.registry_access import FROM_PROPERTIES, LOCAL, PREFIX, HiddenRegistry
 
 from . import SAMPLE_DEFAULT
+from .declared import Wanted, option_for_keys
 from .sampling import Survey, sample_of
 from .scan import Offsets, Scanner, Topic
 from .table import TopicTable
@@ -130,7 +131,17 @@ class TableClient(RecordAdmin):
         for error in filter(None, commit_offsets(self._brokers, group, keyed, mark).values()):
             raise error
 
-    def open(self, topic: Topic, events: Events, *, registry: str | None, sample: int = SAMPLE_DEFAULT, within: Offsets | None = None) -> TopicTable:
+    def open(
+        self,
+        topic: Topic,
+        events: Events,
+        *,
+        registry: str | None,
+        sample: int = SAMPLE_DEFAULT,
+        within: Offsets | None = None,
+        wanted: Wanted | None = None,
+        is_for_sql: bool = False,
+    ) -> TopicTable:
         """Choose the columns of a topic. The sample comes from the offsets `within`, unless these are empty."""
         hidden: list[HiddenRegistry] = []
 
@@ -143,6 +154,10 @@ class TableClient(RecordAdmin):
                 return None
 
         keys, values = self.surveys(topic, find_registry, is_named=registry is not None)
+        wanted = wanted or Wanted()
+        declared = wanted.resolve(lambda: self.registry(registry))
+        keys.declare(declared.of_keys())
+        values.declare(declared.of_values())
         with as_client_errors():
             scanner = Scanner(self.session(), topic, events)
         with closing(scanner):
@@ -154,4 +169,6 @@ class TableClient(RecordAdmin):
         elif values.lacks_schemas and registry != NO_REGISTRY:
             fix = "name their registry" if find_registry() is None else "the registry does not have it"
             events.warn(f"{topic.name}: the values seem to have a schema, and stay bytes; {fix}")
-        return TopicTable(self.session(), topic, values=values.decoder(), keys=keys.decoder())
+        of_values = values.decoder(option=wanted.option, is_for_sql=is_for_sql, warn=events.warn)
+        of_keys = keys.decoder(option=option_for_keys(wanted.option), is_for_sql=is_for_sql)
+        return TopicTable(self.session(), topic, values=of_values, keys=of_keys)

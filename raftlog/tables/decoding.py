@@ -10,20 +10,26 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 import numpy as np
 import pyarrow as pa
-import pyarrow.compute as pc
-from pyarrow import types
 
-from raftlog.records.codec import ID_SIZES, Codec, Format, IdInSubject, Part, SchemaId, Unconvertible, frame_of, header_of, prefix_of
+from raftlog.records.codec import SchemaId, Unconvertible
 from raftlog.records.formats.problems import BeyondLimit, Mismatch, is_not
 from raftlog.records.formats.values import parsed
 
 from .cursor import Cursor, as_text
 from .formats.json_values import FastObjects, json_shape
-from .formats.shapes import Columns, Problems, Shape, struct_shape
-from .formats.types import UNKNOWN, VALUE, Type, stored, struct_of
+from .formats.misfits import explained
+from .formats.places import Places, with_simple_types
+from .formats.shapes import Columns, Problems, UnfitValue, same, struct_shape
+from .formats.types import MIXED, NO_FIELDS, VALUE, Type, stored, struct_of
+from .origin import DECLARED, Origin
+from .origin import kind_of as kind_of
+from .origin import shape_of as shape_of
+from .sql_times import YEARS_MAX, has_times, rows_beyond_sql
 
-ID_BYTES: Final = ID_SIZES[b"\0"]
 SCHEMAS_KEPT_MAX: Final = 100
+
+Reasons: TypeAlias = dict[int, str]  # Why records do not fit, by their row. Each completes "the value …", and may be a Misfit.
+FastPath: TypeAlias = Callable[[pa.BinaryArray], tuple[np.ndarray, pa.StructArray, Problems]]  # It returns first which payloads it has read.
 
 
 class Piece(NamedTuple):
@@ -32,177 +38,153 @@ class Piece(NamedTuple):
     rows: np.ndarray
     columns: pa.StructArray
     problems: Problems
+    schema_fields: Type = NO_FIELDS
 
 
-FastPath: TypeAlias = Callable[[pa.BinaryArray], tuple[np.ndarray, pa.StructArray, Problems]]  # It returns first which payloads it has read.
+class Plan(NamedTuple):
+    """How the records with one schema become columns."""
 
-
-class Origin(NamedTuple):
-    """Where the schemas of keys or values come from. Without a codec, none of them has a schema."""
-
-    part: Part
-    subject: str
-    codec: Codec | None
-
-    def groups(self, raw: pa.RecordBatch) -> Iterator[tuple[SchemaId | None, np.ndarray, pa.BinaryArray]]:
-        """Yield each schema, the rows that have it, and their bytes without its id. None stands for no schema. Nulls are left out."""
-        data = raw[self.part]
-        is_left = data.is_valid().to_numpy(zero_copy_only=False)
-        if self.codec is not None and is_left.any():
-            cursor = Cursor.over(data)
-            first = cursor.fixed(ID_BYTES)
-            is_long = is_left & (cursor.at <= cursor.ends)
-            is_rare = is_left & (has_header(raw, self.part) | (is_long & (first[:, 0] == 1)))
-            is_usual = is_long & (first[:, 0] == 0) & ~is_rare
-            numbers = np.ascontiguousarray(first[:, 1:]).view(">u4").ravel()
-            for number in np.unique(numbers[is_usual]).tolist():
-                rows = np.flatnonzero(is_usual & (numbers == number))
-                yield IdInSubject(number, self.subject), rows, cursor.among(rows, lambda rest: rest.take(rest.ends - rest.at))
-            is_left = is_left & ~is_usual
-            for schema_id, payloads in self._rare_groups(raw, np.flatnonzero(is_rare)).items():
-                is_left[list(payloads)] = False
-                yield schema_id, np.array(list(payloads)), pa.array(payloads.values(), pa.binary())
-        if is_left.any():
-            yield None, np.flatnonzero(is_left), data if is_left.all() else data.filter(is_left)
-
-    def _rare_groups(self, raw: pa.RecordBatch, rows: np.ndarray) -> dict[SchemaId, dict[int, bytes]]:
-        """Find the schemas that a header or a UUID names."""
-        found: dict[SchemaId, dict[int, bytes]] = defaultdict(dict)
-        for row, data, headers in zip(rows.tolist(), raw[self.part].take(rows).to_pylist(), raw["headers"].take(rows).to_pylist(), strict=True):
-            if (frame := frame_of(data, self.part, [(each["key"], each["value"]) for each in headers], self.subject)) is not None:
-                found[frame.schema_id][row] = frame.payload
-        return found
-
-    def value_of(self, schema_id: SchemaId, payload: bytes) -> Any:
-        """Decode one key or value with the codec. Raises Unconvertible, ClientError."""
-        assert self.codec is not None
-        text = self.codec.decode(prefix_of(schema_id) + payload, self.part, (), self.subject)
-        return text.decode() if getattr(self.codec.format(schema_id), "is_text", False) else parsed(text)
-
-    def is_spread(self, kind: Type) -> bool:
-        """True if the fields of such a value are columns. A key, and a value without fields, is one column."""
-        return self.part == "value" and types.is_struct(kind)
-
-
-def has_header(raw: pa.RecordBatch, part: Part) -> np.ndarray:
-    """Return for each record whether a header names the schema of its key or value."""
-    found = np.zeros(len(raw), bool)
-    found[pc.list_parent_indices(raw["headers"]).filter(pc.equal(raw["headers"].flatten().field("key"), header_of(part))).to_numpy()] = True
-    return found
-
-
-def kind_of(schema: Format) -> str:
-    """Return `Avro`, `Protobuf` or `JsonSchema`. Importing these classes would load the packages of all three."""
-    return type(schema).__name__
-
-
-def shape_of(schema: Any, message: Any = None) -> Shape:
-    """Return the type of a schema's values, or of one of its Protobuf messages. For a JSON Schema, this is only what it declares."""
-    if kind_of(schema) == "Avro":
-        from .formats.avro import avro_shape
-
-        return avro_shape(schema.root, schema.types)
-    if kind_of(schema) == "Protobuf":
-        from .formats.protobuf import protobuf_shape
-
-        return protobuf_shape(message or schema.typed({})[0], schema.types)
-    from .formats.json_schema import declared_type
-
-    declared = declared_type(schema.root)
-    return Shape(pa.struct([]) if declared == UNKNOWN else declared)
+    fields_of: Callable[[Any], Any]  # It makes a dict of a value.
+    columns: Columns
+    fast: FastPath | None
+    schema_fields: Type
 
 
 class Decoder:
-    """Decodes the keys or the values of one topic into the fields of a struct. `is_whole` means that those without a schema are not JSON."""
+    """Decodes the keys or the values of one topic into the fields of a struct."""
 
-    def __init__(self, origin: Origin, kind: Type, *, is_whole: bool, has_fields: bool = True) -> None:
+    def __init__(
+        self,
+        origin: Origin,
+        kind: Type,
+        *,
+        is_whole: bool,
+        has_fields: bool = True,
+        declared: Places = frozenset(),
+        option: Callable[[str], str] | None = None,
+        is_for_sql: bool = False,
+    ) -> None:
+        """`is_whole` means that records without a schema are not JSON. `option` spells the declaration that a misfit needs."""
         self.has_fields = has_fields and not is_whole  # False if the one column is the whole value, also with a schema.
-        self.type, self._origin, self._is_whole = kind, origin, is_whole
-        self._json = Columns(json_shape(kind), kind)
+        self.type = with_simple_types(kind, lambda each: pa.string() if each == MIXED else each)
+        self._kind, self._origin, self._is_whole = kind, origin, is_whole
+        self._declared, self._option = declared, option
+        self._time_columns = [index for index, field in enumerate(kind) if is_for_sql and has_times(field.type)]
+        self._json = Columns(json_shape(kind), kind, declared)
         self._objects: FastPath | None = None
         with suppress(ValueError):
-            self._objects = FastObjects(kind).read
+            self._objects = FastObjects(kind, declared).read
         self.schema_count = 0  # It grows when a record has a schema that was not used recently.
         self._plan = lru_cache(SCHEMAS_KEPT_MAX)(self._make_plan)
 
-    def decode(self, raw: pa.RecordBatch) -> tuple[list[pa.Array], Problems]:
+    def decode(self, raw: pa.RecordBatch) -> tuple[list[pa.Array], Reasons]:
         """Return the columns, and why records do not fit them. Raises ClientError if the registry does not answer."""
-        problems: Problems = {}
-        pieces = [piece for group in self._origin.groups(raw) for piece in self._pieces(*group, problems) if len(piece.rows)]
+        reasons: Reasons = {}
+        pieces = [piece for group in self._origin.groups(raw) for piece in self._pieces(*group, reasons) if len(piece.rows)]
         places, start = np.full(len(raw), -1), 0
-        for rows, _, own in pieces:
+        for rows, _, problems, schema_fields in pieces:
             places[rows], start = np.arange(start, start + len(rows)), start + len(rows)
-            problems |= {int(rows[index]): f"does not fit the columns: {problem}" for index, problem in own.items()}
+            for index, problem in problems.items():
+                reasons[int(rows[index])] = explained(problem, columns=self._kind, schema=schema_fields, option=self._option)
         found = pa.concat_arrays([piece.columns for piece in pieces] or [pa.array([], stored(self.type))])
         if len(pieces) != 1 or start < len(raw):
             found = found.take(pa.array(places, mask=places < 0))
-        return [column.cast(field.type) for column, field in zip(found.flatten(), self.type, strict=True)], problems
+        columns = [column.cast(field.type) for column, field in zip(found.flatten(), self.type, strict=True)]
+        for index in self._time_columns:
+            columns[index] = self._within_sql(columns[index], self.type[index].name, reasons)
+        return columns, reasons
 
-    def _pieces(self, schema_id: SchemaId | None, rows: np.ndarray, payloads: pa.BinaryArray, problems: Problems) -> Iterator[Piece]:
-        """Yield the columns of records with one schema. Records that can't be decoded at all only get a problem."""
+    def first_with_schema(self, raw: pa.RecordBatch) -> int | None:
+        """Return the index of a record that names a schema, if there is one."""
+        groups = self._origin.groups(raw)
+        return next((int(rows[0]) for schema_id, rows, _ in groups if schema_id not in (None, DECLARED)), None)
+
+    def _within_sql(self, column: pa.Array, name: str, reasons: Reasons) -> pa.Array:
+        rows = rows_beyond_sql(column)
+        if not len(rows):
+            return column
+        problem = Mismatch(f"SQL has no times that are more than {YEARS_MAX:,} years from 1970")
+        unfit = UnfitValue(problem, name, {} if pa.types.is_nested(column.type) else "")
+        reason = explained(unfit, columns=pa.struct({name: pa.string()}), schema=NO_FIELDS, option=self._option)
+        for row in rows.tolist():
+            reasons.setdefault(row, reason)
+        indexes = np.arange(len(column))
+        return column.take(pa.array(indexes, mask=np.isin(indexes, rows)))
+
+    def _pieces(self, schema_id: SchemaId | None, rows: np.ndarray, payloads: pa.BinaryArray, reasons: Reasons) -> Iterator[Piece]:
+        """Yield the columns of records with one schema. Records that can't be decoded at all only get a reason."""
         if schema_id is None and self._is_whole:
-            column, wrong = (payloads, []) if self.type[0].type == pa.binary() else as_text(payloads)
-            yield Piece(rows, struct_of([column], self.type, len(rows)), dict.fromkeys(wrong, "it is not UTF-8"))
+            yield self._whole(rows, payloads)
             return
         if schema_id is None and self._origin.part == "key":
-            problems |= dict.fromkeys(rows.tolist(), "was not written with a schema registry")
+            reasons |= dict.fromkeys(rows.tolist(), "was not written with a schema registry")
             return
         try:
-            fast = self._plan(schema_id, None)[2]
+            plan = self._plan(schema_id, None)
         except Unconvertible as problem:
-            problems |= dict.fromkeys(rows.tolist(), str(problem))
+            reasons |= dict.fromkeys(rows.tolist(), str(problem))
             return
-        if fast is not None:
+        if plan.fast is not None:
             with suppress(pa.ArrowInvalid):
-                is_read, columns, own = fast(payloads)
-                yield Piece(rows[is_read], columns, own)
+                is_read, columns, problems = plan.fast(payloads)
+                yield Piece(rows[is_read], columns, problems, plan.schema_fields)
                 rows, payloads = rows[~is_read], payloads.filter(~is_read)
-        yield from self._one_by_one(schema_id, rows.tolist(), payloads.to_pylist(), problems)
+        yield from self._one_by_one(schema_id, rows.tolist(), payloads.to_pylist(), reasons)
 
-    def _one_by_one(self, schema_id: SchemaId | None, rows: Sequence[int], payloads: Sequence[bytes], problems: Problems) -> Iterator[Piece]:
-        schema: Any = None if schema_id is None or self._origin.codec is None else self._origin.codec.format(schema_id)
-        found: dict[Columns, dict[int, Any]] = defaultdict(dict)
+    def _whole(self, rows: np.ndarray, payloads: pa.BinaryArray) -> Piece:
+        kind = self.type[0].type
+        column, wrong = (payloads, []) if kind == pa.binary() else as_text(payloads)
+        problems = dict.fromkeys(wrong, Mismatch("it is not UTF-8"))
+        if kind in (pa.binary(), pa.string()):
+            return Piece(rows, struct_of([column], self.type, len(rows)), problems)
+        columns, unfit = self._json.of([{VALUE: _json_or_text(text)} for text in column.to_pylist()])  # The type is declared.
+        return Piece(rows, columns, problems | unfit)
+
+    def _one_by_one(self, schema_id: SchemaId | None, rows: Sequence[int], payloads: Sequence[bytes], reasons: Reasons) -> Iterator[Piece]:
+        schema = None if schema_id is None else self._origin.format(schema_id)
+        by_message: dict[Any, dict[int, Any]] = defaultdict(dict)
         for row, payload in zip(rows, payloads, strict=True):
             try:
                 value = parsed(payload) if schema_id is None else self._origin.value_of(schema_id, payload)
-                message, value = schema.typed(value) if kind_of(schema) == "Protobuf" else (None, value)
-                fields_of, columns, _ = self._plan(schema_id, message)
-                fields = {} if value is None else fields_of(value)
+                message, value = schema.typed(value) if schema is not None and kind_of(schema) == "Protobuf" else (None, value)
+                fields = {} if value is None else self._plan(schema_id, message).fields_of(value)
                 if type(fields) is not dict:
                     raise is_not(value, "object")
-                found[columns][row] = fields
+                by_message[message][row] = fields
             except Unconvertible as problem:
-                problems[row] = str(problem)
+                reasons[row] = str(problem)
             except (Mismatch, BeyondLimit) as problem:
-                problems[row] = f"does not fit the columns: {problem}"
-        for columns, by_row in found.items():
-            yield Piece(np.array(list(by_row)), *columns.of(list(by_row.values())))
+                reasons[row] = f"does not fit the columns: {problem}"
+        for message, by_row in by_message.items():
+            plan = self._plan(schema_id, message)
+            yield Piece(np.array(list(by_row)), *plan.columns.of(list(by_row.values())), plan.schema_fields)
 
-    def _make_plan(self, schema_id: SchemaId | None, message: Any) -> tuple[Callable[[Any], Any], Columns, FastPath | None]:
-        """Return how a value becomes a dict of fields, how these become columns, and the fast path. Raises Unconvertible."""
+    def _make_plan(self, schema_id: SchemaId | None, message: Any) -> Plan:
+        """Raises Unconvertible."""
         if schema_id is None:
-            return lambda value: value, self._json, self._objects
-        assert self._origin.codec is not None
-        schema = self._origin.codec.format(schema_id)
+            return Plan(same, self._json, self._objects, NO_FIELDS)
+        schema = self._origin.format(schema_id)
         self.schema_count += 1
         try:
-            shape = shape_of(schema, message)
+            shape = self._origin.shape(schema_id, message)
         except Mismatch as problem:
             raise Unconvertible(f"can't be converted with its schema {schema_id}: {problem}") from None
         is_spread = self._origin.is_spread(shape.type)
         fields_of = shape.parse if is_spread else lambda value: {VALUE: value}
+        fields = shape if is_spread else struct_shape({VALUE: shape})
         if kind_of(schema) == "JsonSchema":
-            return fields_of, self._json, self._objects if is_spread else None
-        fast = self._avro_path(schema, is_spread=is_spread) if kind_of(schema) == "Avro" else None
-        return fields_of, Columns(shape if is_spread else struct_shape({VALUE: shape}), self.type), fast
+            return Plan(fields_of, self._json, self._objects if is_spread else None, fields.type)
+        fast = self._avro_path(schema_id, is_spread=is_spread) if kind_of(schema) == "Avro" else None
+        return Plan(fields_of, Columns(fields, self._kind, self._declared), fast, fields.type)
 
-    def _avro_path(self, schema: Any, *, is_spread: bool) -> FastPath | None:
+    def _avro_path(self, schema_id: SchemaId, *, is_spread: bool) -> FastPath | None:
         from .formats.avro_columns import Unsupported, reader_of
 
-        if schema.root.kind == "bytes" or not (is_spread or self.type.names == [VALUE]):  # Such bytes come without their length.
+        root = self._origin.format(schema_id).root
+        if root.kind == "bytes" or not (is_spread or self.type.names == [VALUE]):  # Such bytes come without their length.
             return None
         try:
-            reader = reader_of(schema.root, self.type if is_spread else self.type[0].type, schema.types)
+            reader = reader_of(root, self._kind if is_spread else self._kind[0].type, self._origin.avro_shapes(schema_id))
         except Unsupported:
             return None
 
@@ -213,3 +195,10 @@ class Decoder:
             return is_read, columns if is_read.all() else columns.filter(is_read), {}
 
         return read
+
+
+def _json_or_text(text: str | None) -> Any:
+    try:
+        return None if text is None else parsed(text)
+    except (Mismatch, BeyondLimit):
+        return text

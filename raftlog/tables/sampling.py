@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
+from difflib import get_close_matches
 from functools import partial, reduce
 from typing import TYPE_CHECKING, Any, Final
 
@@ -13,15 +14,21 @@ import pyarrow.compute as pc
 
 from raftlog.records.codec import Part, SchemaId, Unconvertible
 from raftlog.records.conversion import subject_of
+from raftlog.records.declared_types import text_of_place
 from raftlog.records.formats.problems import BeyondLimit, Mismatch
 from raftlog.records.formats.values import parsed
 from raftlog.records.registry_access import HiddenRegistry
 
 from .cursor import as_text
-from .decoding import ID_BYTES, Decoder, Origin, has_header, kind_of, shape_of
+from .declared import Declared
+from .decoding import Decoder
+from .formats.evolution import Renaming, evolved_type, renamings_between, with_plain_json
 from .formats.inference import Guess
+from .formats.misfits import declaration_of
+from .formats.places import simple_types, type_at, with_type_at
 from .formats.times import TIME, Times
-from .formats.types import NO_FIELDS, UNKNOWN, VALUE, Type, common_type, finished
+from .formats.types import JSON, MIXED, NO_FIELDS, UNKNOWN, VALUE, Type, common_type, finished
+from .origin import DECLARED, ID_BYTES, Origin, binary_format, has_header, kind_of, shape_of
 from .scan import ROWS_MAX, Offsets, Scanner, count_of
 
 if TYPE_CHECKING:
@@ -70,6 +77,18 @@ class Survey:
         self._is_text, self._has_asked = True, False
         self.is_structured = False  # Set it before `add` if the records are known not to be text or bytes. Then no majority is needed.
         self.has_text_times = False  # Set it before `add` if each Timestamp of Protobuf is to be a string, which holds them all.
+        self._declared = Declared()
+
+    def declare(self, declared: Declared) -> None:
+        """Call it before `add`."""
+        self._declared = declared
+        self._origin = self._origin._replace(declared=binary_format(declared.schema))
+        self.is_structured |= declared.has_fields
+
+    @property
+    def versions(self) -> tuple[SchemaId, ...]:
+        """The versions of the subject, the newest first. There are none before a record has named a schema."""
+        return self._origin.versions
 
     @property
     def _schemas(self) -> dict[SchemaId, Any]:
@@ -84,9 +103,13 @@ class Survey:
         return bool(self._schemas)
 
     @property
+    def is_empty(self) -> bool:
+        return not self._count
+
+    @property
     def lacks_schemas(self) -> bool:
         """True if at least half of the records of the sample seem to name a schema, and no registry was found for them."""
-        return 0 < self._count <= 2 * self._framed and not self._schemas
+        return 0 < self._count <= 2 * self._framed and not self._schemas and self._origin.declared is None
 
     def add(self, raw: pa.RecordBatch) -> None:
         """Raises ClientError."""
@@ -99,6 +122,8 @@ class Survey:
         if is_named or is_framed.true_count:
             self._ask_registry(is_named=is_named)
         for schema_id, _, payloads in self._origin.groups(raw):
+            if schema_id == DECLARED:
+                continue
             if schema_id is not None:
                 self._add_with_schema(schema_id, payloads)
             elif part == "value":
@@ -124,6 +149,7 @@ class Survey:
                 with suppress(Unconvertible):
                     self._found[schema_id] = registry.codec.format(schema_id)
             self._versions, self._has_asked = set(versions), True
+            self._origin = self._origin._replace(versions=tuple(each for each in versions if each in self._found))
 
     def _add_with_schema(self, schema_id: SchemaId, payloads: pa.BinaryArray) -> None:
         assert self._origin.codec is not None
@@ -147,13 +173,13 @@ class Survey:
     def _add_times(self, schema_id: SchemaId, payloads: pa.BinaryArray) -> None:
         """Decoding Protobuf is slow, so it is done only for a schema with a Timestamp."""
         schema = self._found[schema_id]
-        if self.has_text_times or not any(str(TIME) in str(kind) for kind in self._messages_of(schema)):
+        if self.has_text_times or not any(str(TIME) in str(kind) for kind in self._messages_of(schema_id)):
             return
         by_message = defaultdict(list)
         for message, value in _decoded(lambda payload: schema.typed(self._origin.value_of(schema_id, payload)), payloads):
             by_message[message].append(value)
         for message, values in by_message.items():
-            self._times.add(shape_of(schema, message).type, values)
+            self._times.add(self._origin.shape(schema_id, message), values)
 
     def _fits(self, schema_id: SchemaId, payloads: pa.BinaryArray) -> bool:
         if schema_id in self._versions:
@@ -163,14 +189,48 @@ class Survey:
             return any(_decoded(decode, payloads[start : start + PROBES_MAX]) for start in range(0, len(payloads), PROBES_MAX))
         return 2 * len(_decoded(decode, payloads[:PROBES_MAX])) >= min(len(payloads), PROBES_MAX)
 
-    def decoder(self) -> Decoder:
-        """Return the decoder for the columns that hold all of the sample. Raises ClientError."""
+    def decoder(
+        self, *, option: Callable[[str], str] | None = None, is_for_sql: bool = False, warn: Callable[[str], None] = lambda text: None
+    ) -> Decoder:
+        """Return the decoder for the columns that hold the sample. `option` spells a declaration. Raises ClientError."""
         found, whole = self.fields(), self.whole()
         origin = self._origin if self._schemas else self._origin._replace(codec=None)
+        decoder = partial(Decoder, origin, declared=self._declared.places, option=option, is_for_sql=is_for_sql)
         if whole is not None:
-            return Decoder(origin, whole, is_whole=True)
-        has_fields = self._objects > 0 or any(origin.is_spread(kind) for schema in self._schemas.values() for kind in self._types_of(schema))
-        return Decoder(origin, pa.struct({field.name: finished(field.type) for field in found}), is_whole=False, has_fields=has_fields)
+            return decoder(self._declared.over(whole), is_whole=True)
+        self._warn_of_misspelt(found, warn)
+        kinds = [kind for schema_id in self._schemas for kind in self._types_of(schema_id)]
+        has_fields = self._objects > 0 or any(map(origin.is_spread, kinds)) or self._declared.over(NO_FIELDS).names not in ([], [VALUE])
+        # Most fields that are nearly always null have text, and JSON would put it in quotes.
+        kind = pa.struct({field.name: finished(field.type, unknown=pa.string()) for field in self._declared.over(found)})
+        kind = self._with_mixed_resolved(kind, option, warn, is_for_sql=is_for_sql)
+        return decoder(kind, is_whole=False, has_fields=has_fields)
+
+    def _warn_of_misspelt(self, found: Type, warn: Callable[[str], None]) -> None:
+        """A declared field that the sample lacks may be a rare one, so only a similar name is a hint."""
+        declared = {place[0] for place in self._declared.columns}
+        others = {name.lower(): name for name in found.names if name not in declared}
+        for name in sorted(declared.difference(found.names)):
+            for similar in get_close_matches(name.lower(), others, 1, 0.75):
+                warn(f"{self._topic}: a type is declared for {name}, which the sample does not have; it has {others[similar]}")
+
+    def _with_mixed_resolved(self, kind: Type, option: Callable[[str], str] | None, warn: Callable[[str], None], *, is_for_sql: bool) -> Type:
+        """SQL gets text where there are also other values. `read` must keep their types, so that `write` can restore them."""
+        places = [place for place, each in simple_types(kind) if each == MIXED]
+        of_schemas = self._declared.over(self.declared()) if places else NO_FIELDS
+        for place in places:
+            if is_for_sql:
+                effect, other = "its numbers are compared as text", pa.float64()
+            elif type_at(of_schemas, place) == UNKNOWN:
+                kind = with_type_at(kind, place, pa.string())  # The others are misfits, and keep their bytes.
+                continue
+            else:
+                kind = with_type_at(kind, place, JSON)
+                effect, other = "it is JSON, in which text has quotes", pa.string()
+            if option is not None:
+                fix = option(declaration_of(place, other))
+                warn(f"{self._topic}: {text_of_place(place)} has values of several types, so {effect}; choose one, as with {fix}")
+        return kind
 
     def fields(self, known: Type = NO_FIELDS) -> Type:
         """Return the fields of the schemas and of the JSON objects. Their types are not `finished`. Raises ClientError.
@@ -180,19 +240,33 @@ class Survey:
         if not self._count:
             with suppress(HiddenRegistry):  # No record needs a schema yet.
                 self._ask_registry(is_named=False)
-        inferred = self._json.type(reduce(common_type, self._declared(is_json=True), known))
-        return reduce(common_type, [*self._declared(is_json=False), inferred], NO_FIELDS)
+        inferred = self._json.type(reduce(common_type, self._schema_types(is_json=True), known))
+        return with_plain_json(self._evolved(), inferred)
 
     def declared(self) -> Type:
         """Return only the fields of the schemas. Call `fields` first."""
-        return reduce(common_type, [*self._declared(is_json=False), *self._declared(is_json=True)], NO_FIELDS)
+        return reduce(common_type, self._schema_types(is_json=True), self._evolved())
+
+    def renamings(self) -> list[Renaming]:
+        """Return the fields of the values that later versions have renamed. Call `fields` first."""
+        found: list[Renaming] = []
+        for schema_id in self.versions[1:]:
+            with suppress(Mismatch):  # A Protobuf schema has no message.
+                own = shape_of(self._found[schema_id]).type
+                found += renamings_between(own, self._origin.shape(schema_id).type) if self._origin.is_spread(own) else ()
+        return list(dict.fromkeys(found))
+
+    def _evolved(self) -> Type:
+        is_protobuf = all(kind_of(schema) == "Protobuf" for schema in self._schemas.values())
+        return reduce(partial(evolved_type, may_repeat=is_protobuf), self._schema_types(is_json=False), NO_FIELDS)
 
     def inferred(self) -> Type:
         """Return only the fields of the JSON objects. An object with too many names, or beside other values, is JSON."""
         return self._json.type(NO_FIELDS)
 
-    def _declared(self, *, is_json: bool) -> list[Type]:
-        kinds = (kind for schema in self._schemas.values() if (kind_of(schema) == "JsonSchema") == is_json for kind in self._types_of(schema))
+    def _schema_types(self, *, is_json: bool) -> list[Type]:
+        chosen = [schema_id for schema_id, schema in self._schemas.items() if (kind_of(schema) == "JsonSchema") == is_json]
+        kinds = (kind for schema_id in chosen for kind in self._types_of(schema_id))
         return [kind if self._origin.is_spread(kind) else pa.struct({VALUE: kind}) for kind in kinds]
 
     def whole(self) -> Type | None:
@@ -201,16 +275,17 @@ class Survey:
             return None
         return pa.struct({VALUE: pa.string() if self._is_text else pa.binary()})
 
-    def _types_of(self, schema: Any) -> list[Type]:
-        kinds = self._messages_of(schema)
+    def _types_of(self, schema_id: SchemaId) -> list[Type]:
+        schema, kinds = self._found[schema_id], self._messages_of(schema_id)
         return [self._times.type(kind, is_text=self.has_text_times) for kind in kinds] if kind_of(schema) == "Protobuf" else kinds
 
-    def _messages_of(self, schema: Any) -> list[Type]:
+    def _messages_of(self, schema_id: SchemaId) -> list[Type]:
         """Return the type of a schema. Protobuf has one for each message in the sample, or else that of its first message."""
+        schema = self._found[schema_id]
         try:
             if kind_of(schema) == "Protobuf" and self._messages:
-                return [shape_of(schema, schema.types.named(name)).type for name in self._messages if schema.has_message(name)]
-            return [shape_of(schema).type]
+                return [self._origin.shape(schema_id, schema.types.named(name)).type for name in self._messages if schema.has_message(name)]
+            return [self._origin.shape(schema_id).type]
         except Mismatch:  # It has no message.
             return [UNKNOWN]
 

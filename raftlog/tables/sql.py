@@ -26,6 +26,7 @@ from .client import TableClient
 from .columns import UNDECODED, distinct
 from .conditions import cut_for
 from .confinement import check_node, confine
+from .declared import wanted_by_topic
 from .duckdb_types import check_exportable, with_json
 from .query_thread import QueryThread
 from .scan import count_of
@@ -49,6 +50,7 @@ def query(
     registry: str | None = None,
     sample: int = SAMPLE_DEFAULT,
     latest: Sequence[str] = (),
+    types: Sequence[str] = (),
     confined_bytes: int | None = None,
 ) -> Iterator[pa.RecordBatchReader]:
     """Run one SELECT, and return its rows while they are computed. The topics in `latest` have only the last record of each key.
@@ -78,8 +80,9 @@ def query(
             latest = [(_topics_among([[name]], topics) or [name])[0] for name in latest]
             if unused := set(latest) - set(names):
                 raise InvalidArgument(f"the latest records of {min(unused)!r} are wanted, but the query reads no such topic")
+            wanted = wanted_by_topic(types, read=names, topics=topics)
             for topic in [client.find(name) for name in names]:
-                table = client.open(topic, scans, registry=registry, sample=sample)
+                table = client.open(topic, scans, registry=registry, sample=sample, wanted=wanted[topic.name], is_for_sql=True)
                 database.register(topic.name, TopicDataset(table, scans, is_latest=topic.name in latest))
             result = thread.compute(lambda: database.sql(text))
             check_exportable(result)

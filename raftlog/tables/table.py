@@ -31,8 +31,7 @@ from .columns import (
     WHOLE_VALUE,
     distinct,
 )
-from .decoding import Decoder
-from .formats.shapes import Problems
+from .decoding import Decoder, Reasons
 from .formats.types import VALUE, item_width_max
 from .scan import ROWS_MAX, Chunk, Offsets, Scanner, Topic, count_of
 
@@ -108,7 +107,7 @@ def _undecoded(raw: pa.RecordBatch) -> dict[str, pa.Array]:
     return {PARTITION: raw["partition"], OFFSET: raw["offset"], TIMESTAMP: times, HEADERS: raw["headers"], TOMBSTONE: raw["value"].is_null()}
 
 
-def _only(data: pa.BinaryArray, problems: Problems) -> pa.BinaryArray:
+def _only(data: pa.BinaryArray, problems: Reasons) -> pa.BinaryArray:
     is_null = np.ones(len(data), bool)
     is_null[list(problems)] = False
     return data.take(pa.array(np.arange(len(data)), mask=is_null))

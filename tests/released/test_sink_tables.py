@@ -1,4 +1,7 @@
-"""What `raftlog sink` keeps in a table. `sink-1` has the log of a Delta table, and the properties of an Iceberg table, of version 1."""
+"""What `raftlog sink` keeps in a table. `sink-1` has the log of a Delta table, and the properties of an Iceberg table, of version 1.
+
+`sink-2` has them of version 2, after a column has changed its type and bad records were repaired.
+"""
 
 from __future__ import annotations
 
@@ -7,28 +10,36 @@ import shutil
 from pathlib import Path
 
 import pyarrow as pa
+import pytest
 from pyiceberg.catalog.sql import SqlCatalog
 
+from raftlog.records.codec import Schema
 from raftlog.tables.sinks.delta import DeltaStore
 from raftlog.tables.sinks.iceberg import IcebergStore
 from raftlog.tables.sinks.layout import Fields, Layout
+from raftlog.tables.sinks.partitions import PartitionField
 from raftlog.tables.sinks.store import State
 
-STORED = Path(__file__).with_name("sink-1")
 TOPIC_ID = "7e010297-3d74-ad0e-ff38-e1ee4892caaa"
 VALUES = pa.struct({"n": pa.int32(), "later": pa.null(), "any": pa.list_(pa.json_()), "at": pa.timestamp("ns", "UTC")})
 LAYOUT = Layout(Fields(pa.struct({"value": pa.string()}), is_whole=True), Fields(VALUES, has_schemas=True))
 STATE = State(TOPIC_ID, {0: 7, 1: 0}, LAYOUT, "orders", bad_count=2)
+SECOND_VALUES = pa.struct({"n": pa.float64(), "mixed": pa.large_string(), "empty": pa.list_(pa.null())})
+SECOND_FIELDS = Fields(SECOND_VALUES, declared=(("n",),), schema=Schema("JSON", '{"type": "object"}', {}))
+SECOND_LAYOUT = Layout(Fields(), SECOND_FIELDS, True, (PartitionField("_timestamp", is_by_day=True),), rewrite_count=1)
+STATES = {"sink-1": STATE, "sink-2": STATE._replace(layout=SECOND_LAYOUT, repaired_count=1)}
 
 
-def test_a_sink_finds_its_offsets_and_columns(tmp_path: Path) -> None:
-    shutil.copytree(STORED / "_delta_log", tmp_path / "delta" / "_delta_log")
+@pytest.mark.parametrize("name", STATES)
+def test_a_sink_finds_its_offsets_and_columns(name: str, tmp_path: Path) -> None:
+    stored, state = Path(__file__).with_name(name), STATES[name]
+    shutil.copytree(stored / "_delta_log", tmp_path / "delta" / "_delta_log")
     catalog = SqlCatalog("raftlog", uri=f"sqlite:///{tmp_path}/catalog.db")
     catalog.create_namespace("default")
-    properties = json.loads((STORED / "iceberg.json").read_bytes())
+    properties = json.loads((stored / "iceberg.json").read_bytes())
     catalog.create_table("default.iceberg", pa.schema({"n": pa.int64()}), f"file://{tmp_path.resolve().as_posix()}/iceberg", properties=properties)
     for store in (DeltaStore(str(tmp_path / "delta")), IcebergStore(str(tmp_path / "iceberg"))):
         store.load(TOPIC_ID)
-        assert store.state == STATE
+        assert store.state == state
         store.load("an earlier topic")
-        assert store.state == STATE._replace(topic_id=None, offsets={0: 3})
+        assert store.state == state._replace(topic_id=None, offsets={0: 3})

@@ -46,3 +46,9 @@ def topic_with(cluster: Cluster, admin: Admin) -> Callable[..., str]:
 @pytest.fixture(params=FORMATS)
 def lake(request: pytest.FixtureRequest, tmp_path: Path) -> Lake:
     return Lake(request.param, tmp_path / "the lake" / "orders")
+
+
+@pytest.fixture
+def old_tables(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A table with one row is too large to change its types by itself."""
+    monkeypatch.setattr("raftlog.tables.sinks.column_choice.YOUNG_ROWS_MAX", 1)

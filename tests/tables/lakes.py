@@ -45,5 +45,9 @@ class Lake:
         printed = run_here("sink", topic, *self.option, "--until-end", "--json", "--timeout", "30", *options)[0]
         return [json.loads(line) for line in printed.splitlines()]
 
+    def notes(self, topic: str, *options: str) -> str:
+        """Copy a topic to its end, and return the standard error."""
+        return self.refusal(topic, *options, status=0)
+
     def refusal(self, topic: str, *options: str, status: int = 1) -> str:
         return run_here("sink", topic, *self.option, "--until-end", "--timeout", "30", *options, status=status)[1]

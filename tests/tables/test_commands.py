@@ -133,12 +133,12 @@ def test_conditions_on_each_type_mean_what_they_mean_in_duckdb(topic_with: Topic
     columns |= {"t": pa.array([1, 2, None], pa.timestamp("ms", "UTC")), "l": [[1], [], None], "r": [{"x": 1}, {"x": 2}, None]}
     raftlog.write(topic, pa.table(columns), registry="local", schema=schema, timeout_s=30)
     database = duckdb.connect()
-    database.from_arrow(raftlog.read(topic, timeout_s=30).read_all()).create(topic)
+    database.from_arrow(raftlog.read(topic, timeout_s=30, types="j=json").read_all()).create(topic)
     conditions = ["f > 0.4", "d > 1", "d <> 0.5", "s > 'a'", "s like 'Z%'", "s not in ('Z', 'x')", "b > 'a'::blob", "p >= 0.095", "p in (0.1, 7)"]
     conditions += ["t >= '1970-01-01 00:00:00.0015Z'", "l = [1]", "r.x = 2", "r.x is null", "j is null", "j = '\"Z\"'", "j ->> '$' = 'Z'"]
     conditions += ["_error is null", "not _tombstone", "_timestamp is null", "_timestamp < 'infinity'", "len(_headers) = 0"]
     query = " union all ".join(f"select {index} i, _offset from {topic} where {each}" for index, each in enumerate(conditions)) + " order by all"
-    assert [tuple(row.values()) for row in rows_of(query)] == database.sql(query).fetchall()
+    assert [tuple(row.values()) for row in rows_of(query, "--types", "j=json")] == database.sql(query).fetchall()
 
 
 def test_a_query_can_be_left_while_it_runs(cluster: Cluster, events: pa.Table, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -93,7 +93,7 @@ def test_types_that_arrow_does_not_get_are_refused(tmp_path: Path) -> None:
 
 def test_json_and_large_integers_survive_frames(topic_with: TopicWith) -> None:
     rows = [{"id": 1234567890123456789, "v": 1, "o": {"m": {}}}, {"id": 1, "v": "x", "o": {"m": {}}}, None]
-    table = read(topic_with(*(Record(row and json.dumps(row), key="k") for row in rows)))
+    table = read(topic_with(*(Record(row and json.dumps(row), key="k") for row in rows)), types="v=json")
     for frame in (table.to_reader().read_pandas(types_mapper=pandas.ArrowDtype), polars.from_arrow(table), duckdb.connect().from_arrow(table)):
         assert rows_of(frame) == rows
     for name in ("v", "o"):
@@ -138,8 +138,9 @@ def test_null_needs_presence_in_protobuf(topic_with: TopicWith, tmp_path: Path) 
         with pytest.raises(ClientError, match=f"column {path}: .* no presence"):
             write(topic_with(), pa.table(columns), registry="local", schema=schema)
     write(topic, pa.table({"price": [1.5]}), registry="local", schema=schema)
+    assert write(topic, read(topic)) == 3  # Records of the first version have the price 0.
     with pytest.warns(RuntimeWarning, match="no presence"):
-        assert write(topic, read(topic)) == 3
+        assert write(topic, pa.table({"price": pa.nulls(1, pa.float64()), "_tombstone": [False]})) == 1
 
 
 def test_durations_go_through_sql_to_parquet_and_back(topic_with: TopicWith, tmp_path: Path) -> None:

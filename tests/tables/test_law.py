@@ -36,12 +36,16 @@ from raftlog.registry.formats.protobuf import Protobuf
 from raftlog.tables import unpacking
 from raftlog.tables.decoding import Decoder
 from raftlog.tables.formats import avro_columns, json_values
+from raftlog.tables.origin import Origin
 from raftlog.tables.sampling import Survey
 from tests.generated_schemas import NAMES, TEXTS, AvroSchema, fill, json_schema, json_value, protobuf_schema
 from tests.seeds import seeds
 
 # What a valid record may have that its column can't hold.
-EXCUSES = re.compile(r"outside the day|JSON does not allow|of type (timestamp|duration|double|string)")
+EXCUSES = re.compile(r"outside the day|JSON does not allow|of type (timestamp|duration|double|string)|can't keep the digits|more digits than")
+TIME = re.compile(r"\d-\d\d-|\d:\d\d:")
+# Most values choose the type of plain JSON, so others of the sample may not fit it.
+PLAIN_EXCUSES = re.compile(rf"{EXCUSES.pattern}|is not of type")
 
 
 class Registry:
@@ -82,11 +86,18 @@ def is_same(cell: pa.Scalar, shown: Any, dialect: str) -> bool:
     if types.is_struct(kind) or types.is_map(kind):
         is_wrapped = dialect == "AVRO" and len(shown) == 1 and isinstance(inner := next(iter(shown.values())), dict)
         return is_same_object(cell, shown, dialect) or (is_wrapped and is_same_object(cell, inner, dialect))
+    if dialect == "AVRO" and isinstance(shown, dict):  # It has the name of a union's branch.
+        (shown,) = shown.values()
     if types.is_list(kind):
+        shown = shown if isinstance(shown, list) or dialect != "PROTOBUF" else [shown]  # Another version has a repeated field.
         return len(cell) == len(shown) and all(is_same(*pair, dialect) for pair in zip(cell, shown, strict=True))
+    if types.is_temporal(kind) and type(shown) is int and dialect == "AVRO":
+        return bool(cell.value == shown)
     if types.is_temporal(kind):
         return nanoseconds_of(shown, kind) == cell.value * {"D": 86_400 * 10**9, "ms": 10**6, "us": 1000, "ns": 1}[getattr(kind, "unit", "D")]
     value = cell.as_py()
+    if dialect != "JSON" and type(value) in (int, float, Decimal) and (isinstance(shown, bool) or TIME.search(str(shown))):
+        return value in stored_numbers_of(shown)  # Another version has a number in this field.
     if types.is_floating(kind):
         wanted = float(shown)
         single = struct.unpack("f", struct.pack("f", wanted))[0] if dialect != "JSON" and abs(wanted) < 3.5e38 else wanted
@@ -97,6 +108,14 @@ def is_same(cell: pa.Scalar, shown: Any, dialect: str) -> bool:
     if dialect != "JSON" and isinstance(shown, str) and type(value) in (int, Decimal):
         return value == Decimal(shown)
     return (value == shown and isinstance(value, bool) == isinstance(shown, bool)) or (dialect == "PROTOBUF" and value == str(shown))
+
+
+def stored_numbers_of(shown: str | bool) -> list[int]:
+    """Return the number of a boolean, or that of a time in each unit."""
+    if isinstance(shown, bool):
+        return [shown]
+    nanoseconds = nanoseconds_of(shown, pa.date32() if "-" in shown else pa.time64("us"))
+    return [nanoseconds // unit for unit in (86_400 * 10**9, 10**6, 1000, 1)]
 
 
 def is_same_object(cell: pa.Scalar, shown: Any, dialect: str) -> bool:
@@ -131,7 +150,8 @@ def check(chance: Random, valid: list[bytes], dialect: str, texts: Sequence[str]
     registry = Registry(dialect, texts) if texts else None
     values = [*valid, *(damaged(chance, each) if chance.random() < 0.6 else each for each in valid)]
     table, problems, _ = table_of(values, registry, len(valid))
-    assert [problem for row, problem in problems.items() if row < len(valid) and not EXCUSES.search(problem)] == [], texts
+    excuses = EXCUSES if texts else PLAIN_EXCUSES
+    assert [problem for row, problem in problems.items() if row < len(valid) and not excuses.search(problem)] == [], texts
     rows = table.drop_columns("row").to_struct_array() if table.num_columns > 1 else pa.array([{}] * len(values))
     for row, data in enumerate(values):
         try:
@@ -202,7 +222,8 @@ def test_the_fast_path_reads_usual_avro_without_the_codec(monkeypatch: pytest.Mo
 
 
 @pytest.mark.parametrize("seed", seeds(60, short=1, long=4))
-def test_protobuf(seed: int) -> None:
+def test_protobuf(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Origin, "_later", lambda *_: [])  # These versions are unrelated. test_evolution.py has renamed fields.
     chance = Random(seed)
     for _ in range(4):
         texts, values = [protobuf_schema(chance) for _ in range(chance.choice((1, 1, 2)))], []

@@ -85,11 +85,11 @@ def test_an_empty_topic_has_no_rows(topic_with: TopicWith) -> None:
 
 
 def test_inferred_types_keep_every_digit(topic_with: TopicWith) -> None:
-    table = read(topic_with('{"a": 9007199254740993, "b": 1, "c": 1, "d": {"x": [1]}}', '{"a": 1.5, "b": 0.1, "c": "x", "d": {"y": true}}'))
+    table = read(topic_with('{"a": 9007199254740993, "b": 1, "c": 1, "d": {"x": [1]}}', '{"a": 1.5, "b": 0.1, "c": ["x"], "d": {"y": true}}'))
     assert fields_of(table).to_pydict() == {
         "a": [Decimal(9007199254740993), Decimal("1.5")],
         "b": [1.0, 0.1],
-        "c": ["1", '"x"'],
+        "c": ["1", '["x"]'],
         "d": [{"x": [1], "y": None}, {"x": None, "y": True}],
     }
 

@@ -102,6 +102,7 @@ def test_only_committed_transactions_arrive(lake: Lake, topic_with: TopicWith, c
     assert lake.column() == [1, 3]
 
 
+@pytest.mark.usefixtures("old_tables")
 def test_json_gains_columns_and_keeps_its_types(lake: Lake, topic_with: TopicWith, admin: Admin) -> None:
     topic = topic_with('{"n": 1, "price": 1.5, "later": null, "at": {"x": 1}, "items": [{"a": 1}]}')
     lake.sink(topic)
@@ -146,7 +147,7 @@ def test_avro_grows_with_its_subject(lake: Lake, topic_with: TopicWith, admin: A
         "at": datetime(9999, 12, 31, 23, 59, 59, 999000, UTC),
         "local": datetime(2026, 1, 31, 12),
         "fine": "1970-01-01T00:00:00.000000001Z",
-        "either": '"x"',
+        "either": "x",
         "unused": None,
     }
 
@@ -477,7 +478,7 @@ def test_a_nested_field_waits_for_its_first_value(lake: Lake, topic_with: TopicW
     for value in values:
         admin.produce(topic, [json.dumps(value)])
         lake.sink(topic)
-    assert lake.read().select(list(values[0])).to_pylist() == [values[0], values[1] | {"tags": ["1"]}]
+    assert lake.read().select(list(values[0])).to_pylist() == values
 
 
 def test_protobuf_times_of_all_years_fit(topic_with: TopicWith, admin: Admin, tmp_path: Path) -> None:

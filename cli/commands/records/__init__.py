@@ -3,4 +3,5 @@
 produce.py, consume.py, sql.py, sink.py    the commands
 printer.py    the output of consume             table_output.py    the output of sql and of consume --output
 registry_option.py, table_options.py    the options for schemas and for CSV
+typed_csv.py    produce --csv with --types
 """

@@ -35,7 +35,8 @@ from ...exits import EXIT_FAILED
 from ...options import TopicArgument, parse_pair
 from ...terminal.output import print_error, print_json, print_text, progress_bar
 from .registry_option import RegistryOption, open_registry
-from .table_options import ColumnsOption, DelimiterOption, HeaderLineOption, ShortRowsOption, parse_columns
+from .table_options import ColumnsOption, DelimiterOption, HeaderLineOption, ShortRowsOption, TypesOption, parse_columns
+from .typed_csv import declared_for_csv, typed_records
 
 if TYPE_CHECKING:
     from confluent_kafka import KafkaError
@@ -100,6 +101,7 @@ def produce(
     columns: ColumnsOption = None,
     header_line: HeaderLineOption = None,
     short_rows: ShortRowsOption = False,
+    types: TypesOption = None,
     tombstones: Annotated[
         bool, typer.Option("--tombstones", "-Z", help="Send empty values as null. In a compacted topic, this deletes the key.")
     ] = False,
@@ -158,6 +160,7 @@ def produce(
         tombstones=tombstones,
         table=table_options(delimiter, parse_columns(columns), header_line, short_rows=short_rows, csv=csv),
     )
+    declared = declared_for_csv(types, is_csv=csv, schema=schema)
     if rejects_file is not None and transactional_id is not None:
         raise InvalidArgument("--rejects and --transactional-id exclude each other: a transaction is sent as a whole, or not at all")
     if schema is not None and registry is None:
@@ -182,7 +185,9 @@ def produce(
             if found is None and schema is not None:
                 raise InvalidArgument(f"--schema and --registry {registry} exclude each other")
             records = rows.records() if found is None else rows.encoded(found, topic, schema, refuse, argument="--schema ")
-        if rows is None and registry is not None:
+        if declared:
+            records = typed_records(session, records, declared, topic=topic, registry=registry, refuse=refuse)
+        elif rows is None and registry is not None:
             schemas = open_registry(session, registry)
             first = list(islice(records, 1)) if json_lines and not interactive else []
             original = first[0].source if first else ""

@@ -14,6 +14,7 @@ from raftlog.tables import SAMPLE_DEFAULT
 
 from ...command import CommandSession, command
 from ...terminal.signals import check_interrupted, raising_on_hangup
+from .table_options import TypesOption
 from .table_output import FORMS, Warnings, print_batches, save_batches
 
 REGISTRY_HELP: Final = "The schema registry: a URL, `local`, `config` or `none`. Default: that of the client properties, or else `local`."
@@ -39,6 +40,7 @@ def sql(
         list[str] | None, typer.Option("--latest", metavar="TOPIC", help="This topic has only the last record of each key. Can be repeated.")
     ] = None,
     sample: Annotated[int, typer.Option("--sample", min=1, help="Infer the columns of plain JSON from this number of records.")] = SAMPLE_DEFAULT,
+    types: TypesOption = None,
     registry: Annotated[str | None, typer.Option("--registry", metavar="URL", help=REGISTRY_HELP)] = None,
 ) -> None:
     """Query topics with SQL. A topic is a table of its committed records, and can be joined with other topics and with local files.
@@ -74,6 +76,7 @@ def sql(
                 registry=registry,
                 sample=sample,
                 latest=latest or (),
+                types=types or (),
             ) as rows,
         ):
             if output is None:

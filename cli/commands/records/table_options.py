@@ -1,4 +1,4 @@
-"""The options of `raftlog produce --csv`: how the table is written, where that can't be recognised."""
+"""The option --types, and the options of `raftlog produce --csv` for what can't be recognised in a table."""
 
 from __future__ import annotations
 
@@ -7,6 +7,14 @@ from typing import Annotated
 
 import typer
 
+TypesOption = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--types",
+        metavar="TYPES",
+        help="Declare the types of columns: `price=double,code=string`, a schema file, or `subject:NAME` of the registry. Can be repeated.",
+    ),
+]
 DelimiterOption = Annotated[
     str | None,
     typer.Option("--delimiter", metavar="TEXT", help="With --csv: the character between the columns, such as ; or tab. Default: recognised."),

@@ -1,19 +1,27 @@
-"""The column types of Avro. A union of several types, and a record within itself, are JSON as `raftlog consume` prints it."""
+"""The column types of Avro. A union with records, lists or maps, and a record within itself, are JSON as `raftlog consume` prints it."""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from decimal import Decimal
-from typing import Any, Final
+from functools import reduce
+from typing import Any, Final, NamedTuple
 
 import pyarrow as pa
+from msgspec import Raw
 
 from raftlog.records.formats.avro_logical import ExactNumber
+from raftlog.records.formats.avro_reader import Reader
 from raftlog.records.formats.avro_unions import Types
-from raftlog.records.formats.problems import Budget, Mismatch
-from raftlog.registry.formats.avro_types import AvroType
+from raftlog.records.formats.avro_writer import Writer
+from raftlog.records.formats.problems import VALUES_MAX, BeyondLimit, Budget, Mismatch
+from raftlog.records.formats.values import json_of, parsed
+from raftlog.registry.formats.avro_types import AvroField, AvroType
 
-from .shapes import Shape, double_of, fitting, list_shape, map_shape, single_of, struct_shape
-from .types import DECIMAL_DIGITS_MAX, DEPTH_MAX, FIELDS_MAX, JSON, UNKNOWN
+from .evolution import Changes, Default
+from .shapes import Shape, double_of, list_shape, map_shape, single_of
+from .simple_values import exact_double, fitting
+from .types import DEPTH_MAX, FIELDS_MAX, JSON, MIXED, UNKNOWN, Type, common_type, decimal_for, is_number
 
 BYTES: Final = Shape(pa.binary(), lambda text: text.encode("latin-1"))
 SIMPLE: Final = {
@@ -40,31 +48,139 @@ TIMES: Final = {
 NANOSECONDS: Final = {"timestamp-nanos": pa.timestamp("ns", "UTC"), "local-timestamp-nanos": pa.timestamp("ns")}  # The codec shows numbers.
 
 
-def avro_shape(root: AvroType, known: Types) -> Shape:
-    fields_left = FIELDS_MAX
+class Later(NamedTuple):
+    """The types that later versions have in the place of one type, the oldest first.
 
-    def shape_of(avro: AvroType, outer: tuple[AvroType, ...]) -> Shape:
-        nonlocal fields_left
+    They end before the first version that lacks the place. Then `is_newest` is False.
+    """
+
+    versions: tuple[AvroType, ...] = ()
+    is_newest: bool = False
+
+    def like(self, avro: AvroType) -> Later:
+        """Return the types that read a record, a list or a map. Each may be a branch of a union."""
+        found: list[AvroType] = []
+        for version in self.versions:
+            readers = [each for each in version.branches or [version] if each.kind == avro.kind]
+            if len(readers) > 1:
+                readers = [each for each in readers if each.short_name == avro.short_name or avro.name in each.aliases]
+            if not readers:
+                return Later(tuple(found))
+            avro = readers[0]
+            found.append(avro)
+        return Later(tuple(found), self.is_newest)
+
+    def items(self) -> Later:
+        return self._replace(versions=tuple(version.items for version in self.versions))
+
+
+class AvroShapes:
+    """The shape of one schema. `later` has the roots of the later versions, the oldest first."""
+
+    def __init__(self, root: AvroType, known: Types, later: Sequence[AvroType] = ()) -> None:
+        self.known = known
+        self.changes: dict[AvroType, Changes] = {}  # By record.
+        self._fields_left = self._other_fields_left = FIELDS_MAX
+        self._is_in_union = False
+        self._by_name: dict[AvroType, dict[str, AvroField]] = {}
+        self.root = self._shape(root, (), Later(tuple(later), is_newest=bool(later)))
+
+    def _shape(self, avro: AvroType, outer: tuple[AvroType, ...], later: Later) -> Shape:
         if avro.kind in SIMPLE:
-            return simple_shape(avro, known)
+            return simple_shape(avro, self.known)
         if avro.kind == "union":
-            branches = [branch for branch in avro.branches if branch.kind != "null"]
-            if len(branches) != 1:
-                return Shape(JSON if branches else UNKNOWN)
-            shape, union = shape_of(branches[0], outer), known.unions[avro]
+            return self._union(avro, outer, later)
+        if avro in outer or len(outer) > DEPTH_MAX or (outer and len(avro.fields) > self._fields_left):
+            return Shape(JSON)
+        self._fields_left -= len(avro.fields)
+        if avro.kind == "record":
+            return self._record(avro, (*outer, avro), later.like(avro))
+        item = self._shape(avro.items, (*outer, avro), later.like(avro).items())
+        return list_shape(item) if avro.kind == "array" else map_shape(SIMPLE["string"], item)
+
+    def _union(self, avro: AvroType, outer: tuple[AvroType, ...], later: Later) -> Shape:
+        branches = [branch for branch in avro.branches if branch.kind != "null"]
+        if not branches:
+            return Shape(UNKNOWN)
+        union = self.known.unions[avro]
+        if len(branches) == 1:
+            shape = self._shape(branches[0], outer, later)
             if branches[0].kind not in ("record", "map"):
                 return shape
             # The codec wraps an object in the name of its branch if it could be mistaken for such a wrapper.
-            return shape._replace(parse=lambda value: (union.meant(value, Budget(0)) or (0, value))[1])
-        if avro in outer or len(outer) > DEPTH_MAX or (outer and len(avro.fields) > fields_left):
-            return Shape(JSON)
-        fields_left -= len(avro.fields)
-        if avro.kind == "record":
-            return struct_shape({field.name: shape_of(field.type, (*outer, avro)) for field in avro.fields})
-        item = shape_of(avro.items, (*outer, avro))
-        return list_shape(item) if avro.kind == "array" else map_shape(SIMPLE["string"], item)
+            return shape._replace(parse=lambda value: shape.parse((union.meant(value, Budget(0)) or (0, value))[1]))
 
-    return shape_of(root, ())
+        def choose(value: Any) -> tuple[int, Any]:
+            meant = union.meant(value, Budget(VALUES_MAX))
+            if meant is None:
+                raise Mismatch("it has no branch of its union")
+            return meant
+
+        # Only a column from an earlier version needs the fields of the branches. They have their own limit.
+        is_outermost = not self._is_in_union
+        if is_outermost:
+            self._swap_limits()
+        shapes = tuple(self._shape(branch, outer, later) for branch in avro.branches)
+        if is_outermost:
+            self._swap_limits()
+        return Shape(_union_type(shapes), inner=shapes, choose=choose)
+
+    def _swap_limits(self) -> None:
+        self._is_in_union = not self._is_in_union
+        self._fields_left, self._other_fields_left = self._other_fields_left, self._fields_left
+
+    def _record(self, avro: AvroType, outer: tuple[AvroType, ...], later: Later) -> Shape:
+        kept: dict[str, str] = {}
+        removed: dict[str, str] = {}
+        shapes: dict[str, Shape] = {}
+        for field in avro.fields:
+            successors = self._successors(field, later)
+            is_kept = len(successors) == len(later.versions)
+            (kept if is_kept else removed)[field.name] = [field, *successors][-1].name
+            inner = Later(tuple(each.type for each in successors), is_kept and later.is_newest)
+            shapes[field.name] = self._shape(field.type, outer, inner)
+        names = set(kept.values())
+        added = [field for field in later.versions[-1].fields if field.name not in names] if later.is_newest else []
+        defaults = {field.name: default for field in added if (default := self._default(field, outer))}
+        return self.changes.setdefault(avro, Changes.of(kept, removed, defaults)).shape(shapes)
+
+    def _successors(self, field: AvroField, later: Later) -> list[AvroField]:
+        """Return the fields that read this one in the later versions, until one has removed it."""
+        found = []
+        for record in later.versions:
+            if record not in self._by_name:
+                aliases = {alias: each for each in record.fields for alias in each.aliases}
+                self._by_name[record] = aliases | {each.name: each for each in record.fields}
+            if field.name not in self._by_name[record]:
+                break
+            field = self._by_name[record][field.name]
+            found.append(field)
+        return found
+
+    def _default(self, field: AvroField, outer: tuple[AvroType, ...]) -> Default | None:
+        """A default has another JSON than the codec, so it is written and read again."""
+        if field.default is None:
+            return None
+        holder = AvroType("record", {}, fields=[field])
+        try:
+            data = Writer(self.known, VALUES_MAX).whole(holder, {})
+            value = parsed(json_of(Reader(self.known, data).whole(holder)))[field.name]
+        except (Mismatch, BeyondLimit):  # Earlier registries accepted wrong defaults.
+            return None
+        return Default(self._shape(field.type, outer, Later()), value)
+
+
+def _union_type(branches: Sequence[Shape]) -> Type:
+    """Numbers stay numbers, and strings and enums stay text. Other types must be told apart."""
+    kinds = [shape.type for shape in branches if shape.type != UNKNOWN]
+    if any(pa.types.is_nested(kind) or kind == JSON for kind in kinds):
+        return JSON
+    is_alike = all(map(is_number, kinds)) or all(kind == pa.string() for kind in kinds)
+    return reduce(common_type, kinds) if is_alike else MIXED
+
+
+def _double_of_decimal(text: str) -> float:
+    return exact_double(Raw(text.encode()))
 
 
 def simple_shape(avro: AvroType, known: Types) -> Shape:
@@ -72,9 +188,10 @@ def simple_shape(avro: AvroType, known: Types) -> Shape:
     logical, name = known.logical[avro], str(avro.properties.get("logicalType"))
     if logical is None:
         return Shape(NANOSECONDS[name]) if avro.kind == "long" and name in NANOSECONDS else SIMPLE[avro.kind]
-    if isinstance(logical, ExactNumber) and avro.properties["precision"] <= DECIMAL_DIGITS_MAX:
-        kind = pa.decimal128(avro.properties["precision"], avro.properties.get("scale", 0))
-        return Shape(kind, lambda text: fitting(Decimal(text), kind))
+    if isinstance(logical, ExactNumber):
+        scale = avro.properties.get("scale", 0)
+        kind = decimal_for(whole_digits=avro.properties["precision"] - scale, scale=scale)
+        return Shape(kind, lambda text: fitting(Decimal(text), kind), others={pa.float64(): _double_of_decimal})
     if name not in TIMES:
         return SIMPLE["string"]
 

@@ -9,12 +9,15 @@ import numpy as np
 import pyarrow as pa
 from pyarrow import types
 
-from raftlog.records.formats.avro_unions import Types
+from raftlog.records.formats.problems import Mismatch
 from raftlog.registry.formats.avro_types import AvroType
 
 from ..cursor import Cursor
-from .avro import simple_shape
-from .types import JSON, PER_SECOND, Type, common_type, fields_of, stored, struct_of
+from .avro import AvroShapes, simple_shape
+from .casts import is_same_time
+from .evolution import Default
+from .shapes import converter
+from .types import JSON, MIXED, PER_SECOND, Type, common_type, fields_of, stored, struct_of
 
 Read: TypeAlias = Callable[[Cursor], pa.Array]  # It raises ArrowInvalid if some value does not fit its column.
 
@@ -28,34 +31,58 @@ class Unsupported(Exception):
     """The fast path can't read this type into this column."""
 
 
-def reader_of(avro: AvroType, target: Type, known: Types) -> Read:
+def reader_of(avro: AvroType, target: Type, shapes: AvroShapes) -> Read:
     """Return the function that reads a value of each record into a column. Raises Unsupported."""
     storage = stored(target)
     if avro.kind == "null":
         return lambda cursor: pa.nulls(len(cursor), storage)
-    if target == JSON:
+    if target in (JSON, MIXED):
         raise Unsupported
     if avro.kind == "union":
-        return _optional(avro, target, known)
+        return _optional(avro, target, shapes)
     if avro.kind == "record" and types.is_struct(target):
-        return _record(avro, target, known)
+        return _record(avro, target, shapes)
     if avro.kind == "array" and types.is_list(target):
-        return _items(None, reader_of(avro.items, target.value_type, known))
+        return _items(None, reader_of(avro.items, target.value_type, shapes))
     if avro.kind == "map" and types.is_map(target) and target.key_type == pa.string():
-        return _items(Cursor.strings, reader_of(avro.items, target.item_type, known))
+        return _items(Cursor.strings, reader_of(avro.items, target.item_type, shapes))
     if avro.kind in ("record", "array", "map"):
         raise Unsupported
-    kind = simple_shape(avro, known).type
-    if common_type(target, kind) != target or (kind == pa.string() and avro.kind not in ("string", "enum")):
+    kind = simple_shape(avro, shapes.known).type
+    if not _casts_exactly(kind, target) or (kind == pa.string() and avro.kind not in ("string", "enum")):
+        raise Unsupported
+    if types.is_decimal(kind) and kind.scale != avro.properties.get("scale", 0):
         raise Unsupported
     return lambda cursor: _simple(cursor, avro, kind).cast(target)
 
 
-def _record(avro: AvroType, target: Type, known: Types) -> Read:
+def _casts_exactly(kind: Type, target: Type) -> bool:
+    """True if Arrow's cast keeps each value or fails."""
+    if types.is_temporal(kind) or types.is_temporal(target):
+        return kind == target or (is_same_time(kind, target) and common_type(target, kind) == target)
+    if types.is_decimal(kind) and not types.is_decimal(target):
+        return False
+    return bool(common_type(target, kind) == target)
+
+
+def _constant(default: Default, target: Type) -> Read:
+    try:
+        value = converter(default.shape, target, frozenset())(default.value)
+    except Mismatch:
+        raise Unsupported from None
+    column = pa.array([value], stored(target))
+    return lambda cursor: column.take(np.zeros(len(cursor), np.int32))
+
+
+def _record(avro: AvroType, target: Type, shapes: AvroShapes) -> Read:
     wanted, storage = fields_of(target), stored(target)
-    if any(field.name not in wanted for field in avro.fields):
+    if avro not in shapes.changes:
         raise Unsupported
-    readers = {field.name: reader_of(field.type, wanted[field.name], known) for field in avro.fields}
+    names, defaults = shapes.changes[avro]
+    if not wanted.keys() >= {*names.values(), *defaults}:
+        raise Unsupported
+    readers = {names[field.name]: reader_of(field.type, wanted[names[field.name]], shapes) for field in avro.fields}
+    readers |= {name: _constant(default, wanted[name]) for name, default in defaults.items()}
 
     def read(cursor: Cursor) -> pa.Array:
         found = {name: reader(cursor) for name, reader in readers.items()}
@@ -65,11 +92,11 @@ def _record(avro: AvroType, target: Type, known: Types) -> Read:
     return read
 
 
-def _optional(avro: AvroType, target: Type, known: Types) -> Read:
+def _optional(avro: AvroType, target: Type, shapes: AvroShapes) -> Read:
     others = [index for index, branch in enumerate(avro.branches) if branch.kind != "null"]
     if len(others) != 1:
         raise Unsupported
-    reader = reader_of(avro.branches[others[0]], target, known)
+    reader = reader_of(avro.branches[others[0]], target, shapes)
 
     def read(cursor: Cursor) -> pa.Array:
         is_present = cursor.numbers(range(len(avro.branches))) == others[0]

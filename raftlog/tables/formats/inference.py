@@ -1,8 +1,11 @@
-"""Infers column types from samples of JSON. A type is chosen only if it keeps every value of the sample."""
+"""Infers column types from samples of JSON. A type keeps every value of the sample, if one does.
+
+Otherwise most values decide. A few odd ones must not make text of numbers, or put text in quotes.
+"""
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Sequence
 from decimal import Decimal
 from itertools import chain
@@ -15,8 +18,8 @@ from pyarrow import types
 from raftlog.records.formats.problems import Mismatch
 from raftlog.records.formats.values import decimal_of
 
-from .json_values import DATE, DOUBLE_WHOLE_MAX, INT64, TIME, exact_double
-from .types import DECIMAL_DIGITS_MAX, DEPTH_MAX, FIELDS_MAX, JSON, NESTED_FIELDS_MAX, UNKNOWN, Type, fields_of
+from .simple_values import DATE, DOUBLE_WHOLE_MAX, INT64, NOT_FINITE, TIME, exact_double
+from .types import DECIMAL_DIGITS_MAX, DEPTH_MAX, FIELDS_MAX, JSON, MIXED, NESTED_FIELDS_MAX, UNKNOWN, Type, fields_of
 
 
 class Guess:
@@ -26,18 +29,20 @@ class Guess:
         self._root: Guess = self if outer is None else outer._root
         self._depth: int = 0 if outer is None else outer._depth + 1
         self._field_count = 0  # Only the root counts, for all objects in it.
-        self._forms: set[type] = set()
+        self._forms: Counter[type] = Counter()  # The number of values with each type of Python.
         self._fields: dict[str, Guess] = {}
         self._item: Guess | None = None
         self._is_irregular = self._depth > DEPTH_MAX
         self._is_int64 = self._is_double = self._is_time = self._is_date = True
         self._has_nanoseconds = False
+        self._is_not_finite = True  # Each string is the name of a number.
         self._whole_digits = self._scale = 0
 
     def add(self, values: Sequence[Any]) -> None:
         """Take values of `exact_json.loads`."""
         forms = set(map(type, values))
-        self._forms |= forms - {type(None)}
+        self._forms.update(dict.fromkeys(forms, len(values)) if len(forms) == 1 else map(type, values))
+        del self._forms[type(None)]
         for form in () if self._is_irregular else forms:
             alike: Any = values if len(forms) == 1 else [value for value in values if type(value) is form]
             if form is dict:
@@ -46,6 +51,7 @@ class Guess:
                 self._item = self._item or Guess(self)
                 self._item.add(list(chain.from_iterable(alike)))
             elif form is str:
+                self._is_not_finite = self._is_not_finite and NOT_FINITE.issuperset(alike)
                 self._is_date = self._is_date and all(map(DATE.fullmatch, alike))
                 times = list(map(TIME.fullmatch, alike)) if self._is_time and TIME.fullmatch(alike[0]) else [None]
                 self._is_time = all(times)
@@ -86,27 +92,45 @@ class Guess:
     def type(self, declared: Type = UNKNOWN) -> Type:
         """Return the type for these values. A `declared` type stays, except that it gains fields and digits that the values have."""
         is_open = declared == UNKNOWN and not self._is_irregular
-        if types.is_struct(declared) or (is_open and self._forms == {dict}):
+        forms = self._forms.keys()
+        if types.is_struct(declared) or (is_open and forms == {dict}):
             if self._is_irregular and not declared.num_fields:
                 return JSON
             known = {} if is_open else fields_of(declared)
             return pa.struct(known | {name: guess.type(known.get(name, UNKNOWN)) for name, guess in self._fields.items()})
-        if self._item is not None and (types.is_list(declared) or (is_open and self._forms == {list})):
+        if self._item is not None and (types.is_list(declared) or (is_open and forms == {list})):
             return pa.list_(self._item.type(UNKNOWN if is_open else declared.value_type))
-        if declared in (pa.int64(), pa.float64()) or (is_open and self._forms and self._forms <= {int, Raw}):
-            return self._number_type(is_whole=self._forms == {int} if is_open else declared == pa.int64())
+        if declared in (pa.int64(), pa.float64()):
+            return self._number_type(is_whole=declared == pa.int64())
         if types.is_timestamp(declared):
             return pa.string() if not self._is_time else pa.timestamp("ns", "UTC") if self._has_nanoseconds else declared
         if types.is_date(declared) and not self._is_date:
             return pa.string()
-        if declared != UNKNOWN or not self._forms:
+        if declared != UNKNOWN or not forms:
             return declared
-        return pa.string() if self._forms == {str} else pa.bool_() if self._forms == {bool} else JSON
+        return self._type_of_most()
+
+    def _type_of_most(self) -> Type:
+        forms = self._forms
+        numbers = forms[int] + forms[Raw]
+        if numbers and forms[str] and self._is_not_finite and forms.keys() <= {str, int, Raw}:
+            return pa.float64()
+        structures = forms[dict] + forms[list]
+        most = max(forms[str], numbers, forms[bool], structures)
+        if structures == most:
+            return JSON
+        if forms[str] == most:
+            return pa.string() if len(forms) == 1 else MIXED
+        if self._is_irregular:
+            return JSON
+        return self._number_type(is_whole=not forms[Raw]) if numbers == most else pa.bool_()
 
     def _number_type(self, *, is_whole: bool) -> Type:
         if self._is_int64 if is_whole else self._is_double:
             return pa.int64() if is_whole else pa.float64()
-        return pa.decimal128(DECIMAL_DIGITS_MAX, self._scale) if self._whole_digits + self._scale <= DECIMAL_DIGITS_MAX else JSON
+        if self._whole_digits + self._scale <= DECIMAL_DIGITS_MAX:
+            return pa.decimal128(DECIMAL_DIGITS_MAX, self._scale)
+        return pa.decimal128(DECIMAL_DIGITS_MAX, 0) if is_whole else pa.float64()
 
 
 def _is_text(name: str) -> bool:

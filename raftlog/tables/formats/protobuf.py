@@ -3,18 +3,24 @@
 from __future__ import annotations
 
 import base64
+from collections.abc import Sequence
 from decimal import Decimal
-from typing import Any, Final
+from functools import partial
+from typing import Any, Final, NamedTuple
 
 import pyarrow as pa
 
 from raftlog.records.formats.problems import is_not
+from raftlog.records.formats.protobuf_reader import Reader
 from raftlog.records.formats.protobuf_wire import NULL_VALUE, WRAPPER, Field, Message, Types
+from raftlog.records.formats.values import integer_of, json_of, parsed
 
+from .evolution import Changes, Default
 from .json_values import json_shape
-from .shapes import Shape, double_of, list_shape, map_shape, single_of, struct_shape
+from .shapes import Shape, double_of, list_shape, map_shape, single_of
+from .simple_values import Convert
 from .times import TIME, TIMES
-from .types import DEPTH_MAX, FIELDS_MAX, JSON, integers_of
+from .types import DEPTH_MAX, FIELDS_MAX, JSON, Type, integers_of
 
 NANOSECONDS: Final = integers_of(pa.int64())
 
@@ -27,7 +33,6 @@ def _duration_of(value: Any) -> int:
 
 SIMPLE: Final = {
     "string": Shape(pa.string()),
-    "enum": Shape(pa.string(), str),  # A number that the schema does not name keeps its digits.
     "bytes": Shape(pa.binary(), base64.b64decode),
     "bool": Shape(pa.bool_(), lambda value: value in (True, "true")),  # The keys of maps are strings in JSON.
     "float": Shape(pa.float32(), single_of),
@@ -40,31 +45,105 @@ WELL_KNOWN: Final = {
     "Duration": Shape(pa.duration("ns"), _duration_of),
     "FieldMask": json_shape(pa.string()),
 }
+VARINTS: Final = ("int32", "int64", "uint32", "uint64", "bool")  # An enum can replace these, and they an enum.
 
 
-def protobuf_shape(root: Message, known: Types) -> Shape:
-    fields_left = FIELDS_MAX
+class Later(NamedTuple):
+    """The messages that later versions have in the place of one message, the oldest first.
 
-    def of_message(message: Message, outer: tuple[Message, ...]) -> Shape:
-        nonlocal fields_left
+    They end before the first version that lacks the place. Then `is_newest` is False.
+    """
+
+    versions: tuple[Message, ...] = ()
+    is_newest: bool = False
+
+
+def protobuf_shape(root: Message, known: Types, later: Sequence[Message] = ()) -> Shape:
+    """`later` has the same message in the later versions, the oldest first."""
+    return _Shapes(known).of_message(root, (), Later(tuple(later), is_newest=bool(later)))
+
+
+class _Shapes:
+    def __init__(self, known: Types) -> None:
+        self._known = known
+        self._fields_left = FIELDS_MAX
+
+    def of_message(self, message: Message, outer: tuple[Message, ...], later: Later) -> Shape:
         if message.special == WRAPPER:
             return _wrapped(SIMPLE[message.by_number[1].kind])
-        if message.special or message in outer or len(outer) > DEPTH_MAX or (outer and len(message.by_number) > fields_left):
+        if message.special or message in outer or len(outer) > DEPTH_MAX or (outer and len(message.by_number) > self._fields_left):
             return WELL_KNOWN.get(message.special, Shape(JSON))
-        fields_left -= len(message.by_number)
-        return struct_shape({field.name: of_field(field, (*outer, message)) for field in message.by_number.values()})
+        self._fields_left -= len(message.by_number)
+        outer = (*outer, message)
+        kept: dict[str, str] = {}
+        removed: dict[str, str] = {}
+        shapes: dict[str, Shape] = {}
+        for field in message.by_number.values():
+            successors = _successors(field, later.versions)
+            is_kept = len(successors) == len(later.versions)
+            (kept if is_kept else removed)[field.name] = [field, *successors][-1].name
+            shapes[field.name] = self._of_field(field, outer, successors, is_newest=is_kept and later.is_newest)
+        defaults = self._defaults(later.versions[-1], set(kept.values()), outer) if later.is_newest else {}
+        return Changes.of(kept, removed, defaults).shape(shapes)
 
-    def of_field(field: Field, outer: tuple[Message, ...]) -> Shape:
+    def _defaults(self, newest: Message, kept: set[str], outer: tuple[Message, ...]) -> dict[str, Default]:
+        """A field without presence is 0, false or empty in the records of an earlier version."""
+        added = [field for field in newest.always_shown if field.name not in kept]
+        if not added or newest.special:
+            return {}
+        empty = parsed(json_of(Reader(self._known, 0).message(newest, memoryview(b""))))
+        shapes = {field.name: self._of_field(field, outer, [], is_newest=False) for field in added}
+        return {name: Default(shape, empty[name]) for name, shape in shapes.items()}
+
+    def _of_field(self, field: Field, outer: tuple[Message, ...], successors: Sequence[Field], *, is_newest: bool) -> Shape:
+        messages = tuple(self._known.of(each.message) for each in successors if each.message is not None)
         if field.is_map:
-            entry = known.of(field.message).by_number
-            return map_shape(of_field(entry[1], outer), of_field(entry[2], outer))
+            key, item = (self._known.of(field.message).by_number[number] for number in (1, 2))
+            key_shape = self._of_field(key, outer, _successors(key, messages), is_newest=False)
+            return map_shape(key_shape, self._of_field(item, outer, _successors(item, messages), is_newest=is_newest))
         if field.message is not None:
-            shape = of_message(known.of(field.message), outer)
+            later = Later(messages, is_newest and len(messages) == len(successors))
+            shape = self.of_message(self._known.of(field.message), outer, later)
         else:
-            shape = Shape(JSON) if field.type_name == NULL_VALUE else SIMPLE[field.kind]
+            shape = _simple_shape(field, [field, *successors][-1])
         return list_shape(shape) if field.is_repeated else shape
 
-    return of_message(root, ())
+
+def _successors(field: Field, versions: Sequence[Message]) -> list[Field]:
+    """Return the fields with this number in the later versions, until one has removed it."""
+    found = []
+    for message in versions:
+        if field.number not in message.by_number:
+            break
+        found.append(message.by_number[field.number])
+    return found
+
+
+def _simple_shape(field: Field, newest: Field) -> Shape:
+    """An enum is stored as a number. The newest version decides whether its column has names."""
+    if field.type_name == NULL_VALUE:
+        return Shape(JSON)
+    if field.kind != "enum" and (newest.kind != "enum" or field.kind not in VARINTS):
+        return SIMPLE[field.kind]
+
+    def number_of(value: Any) -> int:
+        named = field.enum.values_by_name.get(value) if field.kind == "enum" else None
+        return int(value if named is None else named.number)
+
+    def name_of(value: Any) -> str:
+        named = None
+        if newest.kind == "enum" and number_of(value) in integers_of(pa.int32()):
+            named = newest.enum.values_by_number.get(number_of(value))
+        return str(value if named is None else named.name)  # A number that the schema does not name keeps its digits.
+
+    if newest.kind in VARINTS:
+        return Shape(pa.int32(), number_of, others={pa.string(): name_of})
+    numbers = {kind: partial(_in_range, kind, number_of) for kind in (pa.int32(), pa.int64())}
+    return Shape(pa.string(), name_of, others=numbers)
+
+
+def _in_range(kind: Type, number_of: Convert, value: Any) -> int:
+    return integer_of(number_of(value), integers_of(kind), str(kind))
 
 
 def _wrapped(shape: Shape) -> Shape:

@@ -4,23 +4,33 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Mapping, Sequence
-from decimal import Decimal
+from functools import partial
 from typing import Any, Final, NamedTuple, TypeAlias
 
 import pyarrow as pa
 from pyarrow import types
 
-from raftlog.records.formats.problems import Mismatch, is_not, quoted
-from raftlog.text import exact_json
+from raftlog.records.declared_types import ITEM
+from raftlog.records.formats.problems import Mismatch
 
-from .types import JSON, NESTED_FIELDS_MAX, UNKNOWN, Type, common_type, fields_of, item_width_max, stored, struct_of, width_of
+from .casts import cast_for
+from .places import Places, within
+from .simple_values import Convert, as_json, as_text, lenient_parser, refuse
+from .types import JSON, MIXED, NESTED_FIELDS_MAX, UNKNOWN, Type, fields_of, item_width_max, stored, struct_of, width_of
 
-Convert: TypeAlias = Callable[[Any], Any]  # It never gets None, and raises Mismatch.
-Problems: TypeAlias = dict[int, str]  # Why rows do not fit, by their index.
+Problems: TypeAlias = dict[int, Mismatch]  # Why rows do not fit, by their index.
 
 NO_COLUMN: Final = "there is no column for it"
 ITEM_CELLS_MAX: Final = 2**21  # The limit for one field of one record. An empty object in a list takes a cell for each field of its type.
 SINGLE: Final = struct.Struct("<f")
+
+
+class UnfitValue(Mismatch):
+    """A mismatch with the innermost value that has caused it."""
+
+    def __init__(self, problem: Mismatch, step: str | int, value: Any) -> None:
+        super().__init__(problem.reason, step, *problem.path)
+        self.value: Any = problem.value if isinstance(problem, UnfitValue) else value
 
 
 def same(value: Any) -> Any:
@@ -34,6 +44,7 @@ class Shape(NamedTuple):
     parse: Convert = same
     inner: tuple[Shape, ...] = ()  # The fields of a struct, the item of a list, or the key and the item of a map.
     others: Mapping[Type, Convert] = {}  # They replace `parse` for columns of other simple types.
+    choose: Callable[[Any], tuple[int, Any]] | None = None  # Of a union: returns the index of a branch in `inner`, and its value.
 
 
 def struct_shape(fields: Mapping[str, Shape], parse: Convert = same) -> Shape:
@@ -58,60 +69,79 @@ def single_of(value: Any) -> float:
     return found
 
 
-def fitting(number: Decimal, kind: Type) -> Decimal:
-    """Return a number with the scale of a decimal type. Raises Mismatch if it has too many digits."""
-    sign, digits, exponent = number.as_tuple()
-    significant = "".join(map(str, digits)).rstrip("0")
-    zeros = len(digits) - len(significant) + int(exponent) + kind.scale if significant else 0
-    if zeros < 0 or len(significant) + zeros > kind.precision:
-        raise Mismatch(f"{quoted(str(number))} has more digits than {kind}")
-    return Decimal(f"{'-' * sign}{significant or 0}{'0' * zeros}e-{kind.scale}")
+def converter(source: Shape, target: Type, declared: Places) -> Convert:
+    """Return the function that converts values of one type for a column of another. It refuses those that would change.
 
-
-def converter(source: Shape, target: Type) -> Convert:
-    """Return the function that converts values of one type for a column of another. It refuses those that would change."""
+    The `declared` places also take values in another form, such as a number in a string.
+    """
     if target == JSON:
-        return _as_json
+        return as_json
     if target == UNKNOWN:
         return _no_column
+    if source.choose is not None:
+        return _branch_converter(source, target, declared)
+    if target == MIXED:
+        return as_text
     parse = source.parse
     if types.is_struct(source.type) and types.is_struct(target):
-        fields = _field_converters(source, target)
+        fields = _field_converters(source, target, declared)
         unknown = _no_room if target.num_fields == NESTED_FIELDS_MAX else _no_column
         return lambda value: {name: _inside(name, fields.get(name, unknown), each) for name, each in parse(value).items()}
     if types.is_list(source.type) and types.is_list(target):
-        item = converter(source.inner[0], target.value_type)
+        item = converter(source.inner[0], target.value_type, within(declared, ITEM))
         return lambda value: [_inside(index, item, each) for index, each in enumerate(parse(value))]
     if types.is_map(source.type) and types.is_map(target):
-        key, item = map(converter, source.inner, (target.key_type, target.item_type))
+        key = converter(source.inner[0], target.key_type, declared)
+        item = converter(source.inner[1], target.item_type, within(declared, ITEM))
         return lambda value: [(key(name), _inside(name, item, each)) for name, each in parse(value).items()]
+    if types.is_list(target):  # A later version has made the field repeated.
+        item = converter(source, target.value_type, within(declared, ITEM))
+        return lambda value: [item(value)]
+    convert = _simple_converter(source, target)
+    return partial(_either, convert, lenient_parser(target)) if () in declared else convert
+
+
+def _simple_converter(source: Shape, target: Type) -> Convert:
     if source.type == target:
-        return parse
+        return source.parse
     if target in source.others:
         return source.others[target]
-    is_wider = source.type != UNKNOWN and common_type(target, source.type) == target
-
-    def widened(value: Any) -> Any:
-        try:
-            if is_wider:
-                return pa.scalar(parse(value), source.type).cast(target)
-        except pa.ArrowInvalid:
-            pass
-        raise is_not(value, str(target))
-
-    return widened
+    if target == pa.string() and (types.is_temporal(source.type) or types.is_decimal(source.type)):
+        return as_text  # JSON has them as text, so earlier records may have made such a column.
+    parse, cast = source.parse, cast_for(source.type, target)
+    return partial(refuse, target) if cast is None else lambda value: cast(parse(value))
 
 
-def _field_converters(source: Shape, target: Type) -> dict[str, Convert]:
+def _either(first: Convert, second: Convert, value: Any) -> Any:
+    try:
+        return first(value)
+    except Mismatch:
+        return second(value)
+
+
+def _branch_converter(union: Shape, target: Type, declared: Places) -> Convert:
+    choose = union.choose
+    assert choose is not None
+    branches = [converter(branch, target, declared) for branch in union.inner]
+
+    def convert(value: Any) -> Any:
+        index, inner = choose(value)
+        return branches[index](inner)
+
+    return convert
+
+
+def _field_converters(source: Shape, target: Type, declared: Places) -> dict[str, Convert]:
     wanted = fields_of(target)
-    return {field.name: converter(shape, wanted[field.name]) for field, shape in zip(source.type, source.inner, strict=True) if field.name in wanted}
+    shapes = zip(source.type.names, source.inner, strict=True)
+    return {name: converter(shape, wanted[name], within(declared, name)) for name, shape in shapes if name in wanted}
 
 
 def _inside(place: str | int, convert: Convert, value: Any) -> Any:
     try:
         return None if value is None else convert(value)
     except Mismatch as problem:
-        raise problem.inside(place) from None
+        raise UnfitValue(problem, place, value) from None
 
 
 def _no_column(value: Any) -> None:
@@ -120,13 +150,6 @@ def _no_column(value: Any) -> None:
 
 def _no_room(value: Any) -> None:
     raise Mismatch(f"{NO_COLUMN}; the object seems to be a map, because it has more than {NESTED_FIELDS_MAX} names")
-
-
-def _as_json(value: Any) -> bytes:
-    try:
-        return exact_json.dumps(value)
-    except (ValueError, RecursionError):
-        raise Mismatch("it has a value that JSON does not allow, such as NaN, or it is nested too deeply") from None
 
 
 def _cell_counter(kind: Type) -> Callable[[Any], int] | None:
@@ -147,8 +170,8 @@ def _cell_counter(kind: Type) -> Callable[[Any], int] | None:
 class Columns:
     """Converts the fields of records with one schema to the columns of a table. A field that does not fit is null, and its row has a problem."""
 
-    def __init__(self, source: Shape, target: Type) -> None:
-        self._converters = _field_converters(source, target)
+    def __init__(self, source: Shape, target: Type, declared: Places = frozenset()) -> None:
+        self._converters = _field_converters(source, target, declared)
         self._counters = {field.name: _cell_counter(field.type) for field in target}
         self._type = stored(target)
 
@@ -157,7 +180,7 @@ class Columns:
         known = self._converters.keys()
         for index, row in enumerate(rows):
             if not row.keys() <= known and (names := [name for name in row if name not in known and row[name] is not None]):
-                problems[index] = str(Mismatch(NO_COLUMN, names[0]))
+                problems[index] = UnfitValue(Mismatch(NO_COLUMN), names[0], row[names[0]])
         columns = [self.column(field, [row.get(field.name) for row in rows], problems) for field in self._type]
         return struct_of(columns, self._type, len(rows)), problems
 
@@ -174,5 +197,5 @@ class Columns:
                         raise Mismatch(f"its items times their fields are more than {ITEM_CELLS_MAX:,} cells")
                     found[index] = converted
             except Mismatch as problem:
-                problems.setdefault(index, str(problem.inside(field.name)))
+                problems.setdefault(index, UnfitValue(problem, field.name, value))
         return pa.array(found, field.type)

@@ -11,6 +11,7 @@ from pyarrow import types
 from raftlog.records.formats.problems import Mismatch
 
 from .json_values import json_shape
+from .shapes import Shape
 from .types import Type
 
 TIME: Final = pa.timestamp("ns", "UTC")  # It holds the years 1678 to 2261.
@@ -23,17 +24,19 @@ class Times:
     def __init__(self) -> None:
         self._refused: set[tuple[tuple[str, ...], Type]] = set()
 
-    def add(self, kind: Type, values: list[Any], place: tuple[str, ...] = ()) -> None:
-        """Take the codec's JSON for a type of `protobuf_shape`."""
+    def add(self, shape: Shape, values: list[Any], place: tuple[str, ...] = ()) -> None:
+        """Take the codec's JSON for a shape of `protobuf_shape`."""
+        kind = shape.type
         if kind == TIME:
             self._refused.update((place, each) for each in _refusing({value for value in values if type(value) is str}))
         elif types.is_struct(kind):
-            for field in kind:
-                self.add(field.type, [value[field.name] for value in values if value.get(field.name)], (*place, field.name))
+            messages = list(map(shape.parse, values))
+            for name, field in zip(kind.names, shape.inner, strict=True):
+                self.add(field, [message[name] for message in messages if message.get(name)], (*place, name))
         elif types.is_map(kind):
-            self.add(kind.item_type, [item for value in values for item in value.values()], place)
+            self.add(shape.inner[-1], [item for value in values for item in value.values()], place)
         elif types.is_list(kind):
-            self.add(kind.value_type, [item for value in values for item in value], place)
+            self.add(shape.inner[-1], [item for value in values for item in value], place)
 
     def type(self, kind: Type, place: tuple[str, ...] = (), *, is_text: bool) -> Type:
         """Return a type of `protobuf_shape` with the chosen types, or with strings for all times."""

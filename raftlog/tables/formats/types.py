@@ -7,12 +7,15 @@ from typing import Final, TypeAlias
 import pyarrow as pa
 from pyarrow import types
 
+from raftlog.records.declared_types import DECIMAL_DIGITS_MAX as DECIMAL_DIGITS_MAX
+
 Type: TypeAlias = pa.DataType
 
 JSON: Final = pa.json_()  # The type of all values that no other type holds.
+MIXED: Final = pa.large_string()  # Text beside numbers or other values. Its column is a string, without quotes.
 UNKNOWN: Final = pa.null()  # No value of the column is known yet.
 NO_FIELDS: Final = pa.struct([])
-DECIMAL_DIGITS_MAX: Final = 38  # DuckDB, Polars and Spark have no larger decimals.
+SHARED_SCALE_MAX: Final = 20  # A decimal with too many digits keeps so many after its point.
 DEPTH_MAX: Final = 12  # Values that are nested more deeply become JSON.
 FIELDS_MAX: Final = 2000  # The limit for one schema, with nested fields. Further objects are JSON.
 NESTED_FIELDS_MAX: Final = 200  # An object with more names probably uses them as keys.
@@ -42,17 +45,34 @@ def common_type(first: Type, second: Type) -> Type:
         return max(both, key=lambda each: PER_SECOND[each.unit])
     if all(each in (pa.string(), pa.binary()) for each in both):
         return pa.binary()
-    return _common_number(first, second)
+    if all(map(is_number, both)):
+        return _common_number(first, second)
+    if any(types.is_nested(each) or each == JSON for each in both):
+        return JSON
+    is_text = all(each == pa.string() or types.is_temporal(each) for each in both)
+    return pa.string() if is_text else MIXED
+
+
+def is_number(kind: Type) -> bool:
+    return bool(types.is_integer(kind) or types.is_floating(kind) or types.is_decimal(kind))
 
 
 def _common_number(*both: Type) -> Type:
+    if any(map(types.is_floating, both)):
+        return pa.float64()
     if all(map(types.is_integer, both)) and pa.uint64() not in both:
         return pa.int64()
-    if all(types.is_integer(each) or types.is_decimal(each) for each in both):
-        digits = [(each.precision - each.scale, each.scale) if types.is_decimal(each) else (len(str(integers_of(each)[-1])), 0) for each in both]
-        whole, scale = map(max, zip(*digits, strict=True))
-        return pa.decimal128(whole + scale, scale) if whole + scale <= DECIMAL_DIGITS_MAX else JSON
-    return pa.float64() if all(types.is_integer(each) or types.is_floating(each) for each in both) else JSON
+    digits = [(each.precision - each.scale, each.scale) if types.is_decimal(each) else (len(str(integers_of(each)[-1])), 0) for each in both]
+    whole, scale = map(max, zip(*digits, strict=True))
+    return decimal_for(whole_digits=whole, scale=scale)
+
+
+def decimal_for(*, whole_digits: int, scale: int) -> Type:
+    """Return a decimal with these digits. If they are too many, extreme values will not fit it."""
+    if whole_digits + scale <= DECIMAL_DIGITS_MAX:
+        return pa.decimal128(whole_digits + scale, scale)
+    room = max(SHARED_SCALE_MAX, DECIMAL_DIGITS_MAX - whole_digits)
+    return pa.decimal128(DECIMAL_DIGITS_MAX, min(scale, room))
 
 
 def integers_of(kind: Type) -> range:
@@ -60,27 +80,27 @@ def integers_of(kind: Type) -> range:
     return range(2**kind.bit_width) if types.is_unsigned_integer(kind) else range(-(2 ** (kind.bit_width - 1)), 2 ** (kind.bit_width - 1))
 
 
-def finished(kind: Type) -> Type:
+def finished(kind: Type, *, unknown: Type) -> Type:
     """Replace what other programs can't use with JSON: Parquet has no empty struct, and DuckDB ignores the case of names."""
     if types.is_struct(kind):
         is_usable = 0 < len({field.name.lower() for field in kind if field.name}) == kind.num_fields
-        return pa.struct({field.name: finished(field.type) for field in kind}) if is_usable else JSON
+        return pa.struct({field.name: finished(field.type, unknown=unknown) for field in kind}) if is_usable else JSON
     if types.is_map(kind):
-        return pa.map_(kind.key_type, finished(kind.item_type))
+        return pa.map_(kind.key_type, finished(kind.item_type, unknown=unknown))
     if types.is_list(kind):
-        return pa.list_(finished(kind.value_type))
-    return JSON if kind == UNKNOWN else kind
+        return pa.list_(finished(kind.value_type, unknown=unknown))
+    return unknown if kind == UNKNOWN else kind
 
 
 def stored(kind: Type) -> Type:
-    """Return the type with strings in place of JSON. Arrow builds nested arrays only from such types."""
+    """Return the type with strings in place of JSON and MIXED. Arrow builds nested arrays only from such types."""
     if types.is_struct(kind):
         return pa.struct({field.name: stored(field.type) for field in kind})
     if types.is_map(kind):
         return pa.map_(kind.key_type, stored(kind.item_type))
     if types.is_list(kind):
         return pa.list_(stored(kind.value_type))
-    return pa.string() if kind == JSON else kind
+    return pa.string() if kind in (JSON, MIXED) else kind
 
 
 def width_of(kind: Type) -> int:

@@ -4,17 +4,20 @@ An action can't be removed or listed, and RESTORE does not set it back. So each 
 
 raftlog:version         the version of the table after this commit
 raftlog:bad             the number of bad records
+raftlog:repaired        the number of those that were repaired; tables of version 1 lack it
 raftlog:topics          the number of topic ids that the table has rows of; this commit is for the first, whose N is 0
 raftlog:N:id            a hash of a topic's id
 raftlog:N:partitions    the number of its partitions
 raftlog:N:PARTITION     the next offset
+
+A commit that replaces the rows can't set properties. It has its layout in the metadata of the column `_offset`.
 """
 
 from __future__ import annotations
 
 import hashlib
 import os
-from collections.abc import Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
@@ -25,9 +28,11 @@ from deltalake.exceptions import CommitFailedError, DeltaError, TableNotFoundErr
 
 from ..columns import OFFSET, PARTITION, TIMESTAMP
 from .layout import Layout
+from .partitions import days_of
 from .store import ERRORS_SUFFIX, LAYOUT_PROPERTY, SMALL_FILES_MIN, TOPIC_ID, TOPIC_PROPERTY, State, Store
 
 APPLICATION: Final = "raftlog"
+LAYOUT_MARK: Final = "layout "  # Engines may parse metadata that is JSON, and store it in another form.
 FILE_BYTES: Final = 16 * 2**20  # Small files are merged up to this size.
 SMALL_FILE_BYTES: Final = FILE_BYTES // 4
 WRITER: Final = WriterProperties(compression="ZSTD", compression_level=1, max_row_group_size=2**17)
@@ -39,6 +44,7 @@ class DeltaStore(Store):
     FORMAT = "delta"
     CONFLICTS = (CommitFailedError,)
     FIRST_FILES = "_delta_log/*"
+    NULL_PARTITIONS = ("", "__HIVE_DEFAULT_PARTITION__")
 
     def __init__(self, place: str) -> None:
         """`place` is a directory, or the URL of one in a cloud."""
@@ -69,10 +75,17 @@ class DeltaStore(Store):
             partitions = range(self._number(table, f"{n}:partitions"))
             topics[self._number(table, f"{n}:id")] = {partition: self._number(table, f"{n}:{partition}") for partition in partitions}
         last_id = topic_id if next(iter(topics)) == _hash_of(topic_id) else None
-        offsets, layout = topics.pop(_hash_of(topic_id), {}), Layout.parse(properties[LAYOUT_PROPERTY])
-        state = State(last_id, offsets, layout, properties.get(TOPIC_PROPERTY), self._number(table, "bad"))
+        offsets, layout = topics.pop(_hash_of(topic_id), {}), self._layout(properties[LAYOUT_PROPERTY])
+        repaired_count = table.transaction_version(f"{APPLICATION}:repaired") or 0
+        state = State(last_id, offsets, layout, properties.get(TOPIC_PROPERTY), self._number(table, "bad"), repaired_count)
         self._other_topics, self._known = topics, (self._table.metadata().id, self._table.version(), topic_id)
         return state
+
+    def _layout(self, text: str) -> Layout:
+        """Return the layout of the property, unless a crash has left it behind that of the last rewrite."""
+        marked = [field for field in self._table.schema().fields if LAYOUT_PROPERTY in field.metadata]
+        layouts = [Layout.parse(text), *(Layout.parse(field.metadata[LAYOUT_PROPERTY].removeprefix(LAYOUT_MARK)) for field in marked)]
+        return max(layouts, key=lambda layout: layout.rewrite_count)
 
     def _number(self, table: Any, name: str) -> int:
         number: int | None = table.transaction_version(f"{APPLICATION}:{name}")
@@ -100,8 +113,12 @@ class DeltaStore(Store):
         assert state.topic_id is not None
         properties = PROPERTIES | self._first_properties(state)
         offsets = self._with_offsets(state, 0)
+        schema = self._with_days(schema.empty_table()).schema
+        columns = [field.day_name if field.is_by_day else self.column_name(field.column) for field in self._partition_by]
         try:
-            DeltaTable.create(self.place, schema, configuration=properties, commit_properties=offsets, raise_if_key_not_exists=False)
+            self._table = DeltaTable.create(
+                self.place, schema, partition_by=columns or None, configuration=properties, commit_properties=offsets, raise_if_key_not_exists=False
+            )
         except DeltaError:
             if self._load(state.topic_id) is None:
                 raise
@@ -110,17 +127,59 @@ class DeltaStore(Store):
     def _commit(self, state: State, rows: pa.Table) -> None:
         """Only a commit through the loaded table is checked for conflicts, and not one by its path."""
         assert self.state is not None
-        version = self._table.version() + 1
+        version, rows = self._table.version() + 1, self._with_days(rows)
         properties, missing = self._with_offsets(state, version), self._missing(rows.schema)
         if missing and self._maps_columns:
             columns = ", ".join(f"{'.'.join(path)} ({kind})" for path, kind in missing.items())
             raise ValueError(f"the sink can't add columns to a table with column mapping; add these with another engine: {columns}")
         if state.layout != self.state.layout:  # The next rows add the columns.
-            self._table.alter.set_table_properties({LAYOUT_PROPERTY: state.layout.text()}, raise_if_not_exists=False, commit_properties=properties)
+            self._set_layout(state)
         else:
             rows, mode = (rows, "merge") if missing else (_padded(rows, self._schema()), None)
             write_deltalake(self._table, rows, mode="append", schema_mode=mode, writer_properties=WRITER, commit_properties=properties)
         self._known = self._table.metadata().id, version, state.topic_id
+
+    def _with_days(self, rows: pa.Table) -> pa.Table:
+        """Delta partitions only by columns, so the days are one."""
+        for field in self._partition_by:
+            if field.is_by_day:
+                rows = rows.append_column(field.day_name, days_of(rows[self.column_name(field.column)]))
+        return rows
+
+    def _rewrite(self, state: State, convert: Callable[[pa.Table], pa.Table]) -> None:
+        assert self.state is not None
+        if self._maps_columns:
+            raise ValueError("the sink can't rewrite a table with column mapping")
+        schema = convert(self._schema().empty_table()).schema
+        has_new_layout = state.layout != self.state.layout
+        if has_new_layout:
+            marked = schema.field(OFFSET).with_metadata({LAYOUT_PROPERTY: LAYOUT_MARK + state.layout.text()})
+            schema = schema.set(schema.get_field_index(OFFSET), marked)
+        parts = self._tables(self._schema())
+        batches = (batch for rows in parts for batch in convert(rows).cast(schema).to_batches())
+        write_deltalake(
+            self._table,
+            pa.RecordBatchReader.from_batches(schema, batches),
+            mode="overwrite",
+            schema_mode="overwrite" if has_new_layout else None,
+            writer_properties=WRITER,
+            commit_properties=self._with_offsets(state, self._table.version() + 1),
+        )
+        self._known = None
+        if has_new_layout:  # Earlier releases read only the property, and must refuse the table.
+            with suppress(CommitFailedError):
+                self._set_layout(state)
+
+    def _set_layout(self, state: State) -> None:
+        properties = self._with_offsets(state, self._table.version() + 1)
+        self._table.alter.set_table_properties({LAYOUT_PROPERTY: state.layout.text()}, raise_if_not_exists=False, commit_properties=properties)
+
+    def _tables(self, schema: pa.Schema) -> Iterator[pa.Table]:
+        batches = pa.RecordBatchReader.from_stream(self._table.scan(schema.names))
+        return (pa.table(batch).select(schema.names).cast(schema) for batch in batches)
+
+    def _row_count(self) -> int:
+        return int(self._table.count())
 
     @property
     def _maps_columns(self) -> bool:
@@ -130,7 +189,7 @@ class DeltaStore(Store):
     def _with_offsets(self, state: State, version: int) -> CommitProperties:
         assert state.topic_id is not None
         topics = {_hash_of(state.topic_id): state.offsets} | self._other_topics
-        numbers = {"version": version, "bad": state.bad_count, "topics": len(topics)}
+        numbers = {"version": version, "bad": state.bad_count, "repaired": state.repaired_count, "topics": len(topics)}
         for n, (topic_hash, offsets) in enumerate(topics.items()):
             numbers |= {f"{n}:id": topic_hash, f"{n}:partitions": len(offsets)}
             numbers |= {f"{n}:{partition}": offset for partition, offset in offsets.items()}

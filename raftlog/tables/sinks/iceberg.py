@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import cached_property
 from pathlib import Path
@@ -12,21 +13,25 @@ from typing import Any, Final, TypeAlias
 import pyarrow as pa
 import pyarrow.compute as pc
 import pyiceberg.io.pyarrow
+from pyarrow import types
 from pyiceberg.catalog import load_catalog
 from pyiceberg.catalog.sql import SqlCatalog
 from pyiceberg.exceptions import CommitFailedException, NoSuchTableError, TableAlreadyExistsError, ValidationException
 from pyiceberg.expressions import AlwaysTrue
-from pyiceberg.io.pyarrow import ArrowProjectionVisitor, ArrowScan, _dataframe_to_data_files
+from pyiceberg.io.pyarrow import ArrowProjectionVisitor, ArrowScan, _dataframe_to_data_files, _pyarrow_to_schema_without_ids
 from pyiceberg.manifest import DataFileContent
+from pyiceberg.partitioning import PARTITION_FIELD_ID_START, PartitionField, PartitionSpec
+from pyiceberg.schema import Schema, assign_fresh_schema_ids
 from pyiceberg.table import ManifestGroupPlanner
 from pyiceberg.table.snapshots import ancestors_of
+from pyiceberg.transforms import DayTransform, IdentityTransform
 from pyiceberg.utils.truncate import truncate_upper_bound_text_string
 from sqlalchemy.exc import IntegrityError, OperationalError
 
 from raftlog.client.errors import ClientError, InvalidArgument
 
 from ..columns import OFFSET, PARTITION, TIMESTAMP
-from .layout import Layout
+from .layout import Layout, leaves_of
 from .store import BUFFER_BYTES, ERRORS_SUFFIX, LAYOUT_PROPERTY, SMALL_FILES_MIN, TOPIC_ID, TOPIC_PROPERTY, State, Store
 
 OFFSETS_PROPERTY: Final = "raftlog.offsets"
@@ -107,8 +112,10 @@ class IcebergStore(Store):
     def for_errors(self) -> Store:
         return IcebergStore(self.place + ERRORS_SUFFIX, self._catalog_name)
 
-    def _column_name(self, name: str) -> str:
-        return TOPIC_PARTITION if name == PARTITION else f"{name}_" if name.rstrip("_").lower() in RESERVED else name
+    def column_name(self, name: str) -> str:
+        if name == PARTITION:
+            return TOPIC_PARTITION
+        return f"{name}_" if name.rstrip("_").lower() in RESERVED else super().column_name(name)
 
     @cached_property
     def _catalog(self) -> Any:
@@ -137,7 +144,10 @@ class IcebergStore(Store):
         self._other_topics = found["other_topics"] | {found["topic_id"]: found["offsets"]}
         offsets = {int(partition): offset for partition, offset in self._other_topics.pop(topic_id, {}).items()}
         layout = Layout.parse(table.properties[LAYOUT_PROPERTY])
-        return State(topic_id if found["topic_id"] == topic_id else None, offsets, layout, table.properties.get(TOPIC_PROPERTY), found["bad_count"])
+        if found.get("rewrite_count", 0) < layout.rewrite_count:  # A rollback leaves the schema, whose new columns those rows lack.
+            raise ValueError("the table was set back to before a column changed its type or name; set it to a later snapshot, or choose a new table")
+        last_id = topic_id if found["topic_id"] == topic_id else None
+        return State(last_id, offsets, layout, table.properties.get(TOPIC_PROPERTY), found["bad_count"], found.get("repaired_count", 0))
 
     def _occupied(self, file: Path) -> ClientError:
         newest = max(self._directory.glob("metadata/*.metadata.json"), key=lambda path: (len(path.name), path.name), default=None)
@@ -185,13 +195,24 @@ class IcebergStore(Store):
             self._accepted = None
 
     def _schema(self) -> pa.Schema:
-        return self._table.schema().as_arrow()
+        """Return it as the reader has its types: without the ids of fields, and without Arrow's large variants."""
+        return pa.schema(_plain(pa.struct(self._table.schema().as_arrow())))
 
     def _create(self, state: State, schema: pa.Schema) -> None:
         with suppress(IntegrityError):  # Another sink may create it at the same moment.
             self._catalog.create_namespace_if_not_exists(self._identifier[:-1])
         properties = PROPERTIES | self._first_properties(state) | self._offsets_of(state, None) | {SEQUENCE_PROPERTY: "0"}
-        self._catalog.create_table(self._identifier, schema, location=self._location, properties=properties)
+        numbered = assign_fresh_schema_ids(_pyarrow_to_schema_without_ids(schema))
+        self._table = self._catalog.create_table(self._identifier, numbered, self._location, self._partition_spec(numbered), properties=properties)
+
+    def _partition_spec(self, schema: Any) -> Any:
+        ids = {column.name: column.field_id for column in schema.fields}
+        fields = []
+        for field_id, field in enumerate(self._partition_by, PARTITION_FIELD_ID_START):
+            column = self.column_name(field.column)
+            transform, name = (DayTransform(), field.day_name) if field.is_by_day else (IdentityTransform(), column)
+            fields.append(PartitionField(ids[column], field_id, transform, name))
+        return PartitionSpec(*fields)
 
     def _transaction(self) -> Any:
         """pyiceberg would repeat a commit after a conflict, and so duplicate rows. The setting is not stored: other programs may repeat theirs."""
@@ -205,13 +226,47 @@ class IcebergStore(Store):
             if self._missing(rows.schema):
                 with transaction.update_schema() as update:
                     update.union_by_name(rows.schema)
-            offsets, sequence_number = self._offsets_of(state, last_row), transaction.table_metadata.next_sequence_number()
-            transaction.set_properties(offsets | {LAYOUT_PROPERTY: state.layout.text(), SEQUENCE_PROPERTY: str(sequence_number)})
-            transaction.append(rows, snapshot_properties=offsets)
+            transaction.append(rows, snapshot_properties=self._set_state(transaction, state, last_row))
+
+    def _set_state(self, transaction: Any, state: State, last_row: Row | None) -> dict[str, str]:
+        """Set the properties of the table. Return those of the snapshot that must follow."""
+        offsets, sequence_number = self._offsets_of(state, last_row), transaction.table_metadata.next_sequence_number()
+        transaction.set_properties(offsets | {LAYOUT_PROPERTY: state.layout.text(), SEQUENCE_PROPERTY: str(sequence_number)})
+        return offsets
+
+    def _rewrite(self, state: State, convert: Callable[[pa.Table], pa.Table]) -> None:
+        old = self._schema()
+        tasks = list(self._table.scan().plan_files())
+        parts = self._read(tasks, old)
+        last_row = None if state.layout == Layout() else self._last_row  # A repair may remove the last bad record.
+        with self._transaction() as transaction:
+            _replace_columns(transaction, old, convert(old.empty_table()).schema)
+            offsets = self._set_state(transaction, state, last_row)
+            with transaction.update_snapshot(offsets).overwrite() as overwrite:
+                for task in tasks:
+                    overwrite.delete_data_file(task.file)
+                for rows in _joined(map(convert, parts)):
+                    for file in _dataframe_to_data_files(transaction.table_metadata, rows, self._table.io):
+                        overwrite.append_data_file(file)
+
+    def _tables(self, schema: pa.Schema) -> Iterator[pa.Table]:
+        return self._read(self._table.scan().plan_files(), schema)
+
+    def _read(self, tasks: Iterable[Any], schema: pa.Schema) -> Iterator[pa.Table]:
+        """Return the rows of one file at a time, with these columns of the loaded schema."""
+        table = self._table
+        columns = Schema(*(column for column in table.schema().fields if column.name in schema.names))
+        scan = ArrowScan(table.metadata, table.io, columns, AlwaysTrue())
+        return (scan.to_table([task]).select(schema.names).cast(schema) for task in tasks)
+
+    def _row_count(self) -> int:
+        snapshot = self._table.current_snapshot()
+        return 0 if snapshot is None else int(snapshot.summary["total-records"] or 0)
 
     def _offsets_of(self, state: State, last_row: Row | None) -> dict[str, str]:
         found = {"topic_id": state.topic_id, "offsets": dict(state.offsets), "last_row": last_row, "other_topics": self._other_topics}
-        return {OFFSETS_PROPERTY: json.dumps(found | {"bad_count": state.bad_count})}
+        counts = {"bad_count": state.bad_count, "repaired_count": state.repaired_count, "rewrite_count": state.layout.rewrite_count}
+        return {OFFSETS_PROPERTY: json.dumps(found | counts)}
 
     def _tidy(self) -> None:
         for tasks, rows in self._small_files():
@@ -232,8 +287,16 @@ class IcebergStore(Store):
         if int(table.current_snapshot().summary["total-equality-deletes"] or 0):  # pyiceberg can't list the files of such a table.
             return
         small = [task for task in table.scan().plan_files() if task.file.file_size_in_bytes < SMALL_FILE_BYTES and not task.delete_files]
-        if len(small) < SMALL_FILES_MIN or len(table.specs()) > 1:
+        if len(table.specs()) > 1:
             return
+        by_partition = defaultdict(list)
+        for task in small:
+            by_partition[repr(task.file.partition)].append(task)
+        for tasks in by_partition.values():
+            yield from self._groups_of(tasks) if len(tasks) >= SMALL_FILES_MIN else ()
+
+    def _groups_of(self, small: list[Any]) -> Iterator[tuple[list[Any], pa.Table]]:
+        table = self._table
         scan, group = ArrowScan(table.metadata, table.io, table.schema(), AlwaysTrue()), []
         for task in sorted(small, key=lambda task: task.file.record_count)[:MERGED_FILES_MAX]:
             rows = scan.to_table([task]).cast(self._schema())
@@ -253,3 +316,41 @@ class IcebergStore(Store):
         # pyiceberg can't apply equality deletes, so their rows count as copied.
         tasks = planner.plan_files(manifests, lambda entry: entry.data_file.content != DataFileContent.EQUALITY_DELETES)
         return ArrowScan(table.metadata, table.io, scan.projection(), scan.row_filter).to_table(tasks)[OFFSET]
+
+
+def _replace_columns(transaction: Any, old: pa.Schema, new: pa.Schema) -> None:
+    """Iceberg can't change most types. So a changed column is dropped, and a new one takes its position."""
+    pairs = zip(old, new, strict=True)
+    changed = [before.name for before, after in pairs if leaves_of(pa.struct([before])) != leaves_of(pa.struct([after]))]
+    if not changed:
+        return
+    with transaction.update_schema() as update:
+        for name in changed:
+            update.delete_column(name)
+    with transaction.update_schema() as update:
+        update.union_by_name(new)
+    with transaction.update_schema() as update:
+        for name in reversed(new.names):
+            update.move_first(name)
+
+
+def _joined(parts: Iterable[pa.Table]) -> Iterator[pa.Table]:
+    """Join small parts, so that they do not become small files. Each result has rows."""
+    group: list[pa.Table] = []
+    for rows in filter(len, parts):
+        group.append(rows)
+        if sum(each.nbytes for each in group) >= BUFFER_BYTES // 2:
+            yield pa.concat_tables(group)
+            group = []
+    if group:
+        yield pa.concat_tables(group)
+
+
+def _plain(kind: pa.DataType) -> pa.DataType:
+    if types.is_struct(kind):
+        return pa.struct([pa.field(field.name, _plain(field.type), field.nullable) for field in kind])
+    if types.is_map(kind):
+        return pa.map_(_plain(kind.key_type), _plain(kind.item_type))
+    if types.is_nested(kind):
+        return pa.list_(_plain(kind.value_type))
+    return {pa.large_string(): pa.string(), pa.large_binary(): pa.binary()}.get(kind, kind)

@@ -1,4 +1,7 @@
-"""The columns of a table. They are kept in the table, so that each sink decodes records in the same way. They only grow."""
+"""The columns of a table. They are kept in the table, so that each sink decodes records in the same way.
+
+Version 2 has added declared types, partitions, `may_widen` and `rewrite_count`, and the types MIXED and list of UNKNOWN.
+"""
 
 from __future__ import annotations
 
@@ -6,23 +9,40 @@ import base64
 import json
 import re
 from collections import Counter
-from typing import Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 import pyarrow as pa
 import pyarrow.compute as pc
 from pyarrow import types
 
 from raftlog.client.errors import InvalidArgument
+from raftlog.records.codec import Part, Schema
+from raftlog.records.declared_types import Place as Place
 
 from ..columns import HEADERS, KEY
-from ..formats.types import DECIMAL_DIGITS_MAX, FIELDS_MAX, JSON, NESTED_FIELDS_MAX, NO_FIELDS, UNKNOWN, Type, common_type, fields_of, finished
+from ..declared import Declared
+from ..formats.places import type_at, with_type_at
+from ..formats.types import (
+    DECIMAL_DIGITS_MAX,
+    FIELDS_MAX,
+    JSON,
+    MIXED,
+    NESTED_FIELDS_MAX,
+    NO_FIELDS,
+    UNKNOWN,
+    VALUE,
+    Type,
+    common_type,
+    fields_of,
+    finished,
+)
 from ..rows import texts_of
 from ..sampling import Survey
+from .partitions import PartitionField
 
-VERSION: Final = 1  # The version of all that a sink keeps in a table.
+VERSION: Final = 2  # The version of all that a sink keeps in a table.
+FIRST_FIELDS: Final = ("type", "is_whole", "has_schemas")  # Those of version 1.
 REFUSALS: Final = (ValueError, OverflowError, InvalidArgument)  # These errors mean that a column can't hold a value.
-
-Place: TypeAlias = tuple[str, ...]  # The names that lead to a nested field.
 
 
 class Fields(NamedTuple):
@@ -31,6 +51,8 @@ class Fields(NamedTuple):
     type: Type = NO_FIELDS
     is_whole: bool = False  # They are text or bytes.
     has_schemas: bool = False
+    declared: tuple[Place, ...] = ()  # The user has chosen the types of these fields.
+    schema: Schema | None = None  # The declared schema.
 
     @property
     def is_structured(self) -> bool:
@@ -53,31 +75,85 @@ class Fields(NamedTuple):
             return self
         found = survey.fields(self.type)
         if (whole := survey.whole()) is not None:
-            return Fields(whole, is_whole=True)
+            return self if survey.is_empty else Fields(whole, is_whole=True)  # The first key decides.
         old, new = fields_of(self.type), fields_of(found)
         kind = pa.struct({name: _grown(old.get(name, UNKNOWN), new.get(name, UNKNOWN)) for name in old | new})
         kind = _only(kind, _admitted(self.type, kind, survey.declared(), joins_names=joins_names))
-        return Fields(kind, has_schemas=self.has_schemas or survey.has_schemas)
+        for place in self.declared:
+            kind = with_type_at(kind, place, type_at(self.type, place))
+        return self._replace(type=kind, has_schemas=self.has_schemas or survey.has_schemas)
+
+    def declaring(self, declared: Declared) -> Fields:
+        """Return these fields with declared types. Earlier declarations of other fields stay. Raises InvalidArgument."""
+        if self.is_whole and declared.has_fields:
+            raise InvalidArgument("the table has text or bytes, and no fields; fill a new table with these types")
+        found = fields_of(declared.over(self.type))
+        kind = pa.struct({name: each if each == type_at(self.type, (name,)) else _grown(UNKNOWN, each) for name, each in found.items()})
+        places = {place for place in (*self.declared, *declared.places) if type_at(kind, place) != UNKNOWN}
+        return self._replace(type=kind, declared=tuple(sorted(places)), schema=declared.schema or self.schema)
+
+    def in_text_column(self) -> Fields:
+        """Return the first keys for a table whose column for them has strings already."""
+        if self == Fields() or column_type(self.type[0].type) == pa.string():
+            return self
+        return TEXT_KEYS if self.is_whole else self._replace(type=pa.struct({VALUE: MIXED}))
+
+
+TEXT_KEYS: Final = Fields(pa.struct({VALUE: pa.string()}), is_whole=True)
 
 
 class Layout(NamedTuple):
-    """A table of bad records has the empty layout, and no other table has."""
+    """A table of bad records has the empty layout, and no other table has. The keys are empty until a record has one."""
 
     keys: Fields = Fields()
     values: Fields = Fields()
+    may_widen: bool = False  # Tables of version 1 have promised that no type changes by itself.
+    partition_by: tuple[PartitionField, ...] = ()
+    rewrite_count: int = 0  # So often were the rows written again with other types or names.
+
+    def fields_of(self, part: Part) -> Fields:
+        return self.keys if part == "key" else self.values
+
+    def with_fields(self, part: Part, fields: Fields) -> Layout:
+        return self._replace(keys=fields) if part == "key" else self._replace(values=fields)
+
+    @property
+    def key_type(self) -> Type:
+        return type_at(self.keys.type, (VALUE,))
+
+    def declaring(self, declared: Declared) -> Layout:
+        """Raises InvalidArgument."""
+        keys = self.keys
+        if declared.of_keys().columns:
+            keys = (TEXT_KEYS if keys == Fields() else keys).declaring(declared.of_keys())
+        return self._replace(keys=keys, values=self.values.declaring(declared.of_values()))
 
     def text(self) -> str:
         """Return the text for a property of the table. The types are a schema in Arrow's IPC format."""
-        parts = {name: part._asdict() | {"type": _text_of(part.type)} for name, part in self._asdict().items()}
-        return json.dumps({"version": VERSION, **parts})
+        keys, values = (part._asdict() | {"type": _text_of(part.type)} for part in (self.keys, self.values))
+        if self == Layout():  # Earlier releases can add to a table of bad records.
+            return json.dumps({"version": 1, **{part: {name: keys[name] for name in FIRST_FIELDS} for part in ("keys", "values")}})
+        return json.dumps({"version": VERSION, **self._asdict(), "keys": keys, "values": values})
 
     @classmethod
     def parse(cls, text: str) -> Layout:
         """Raises ValueError."""
         found = json.loads(text)
-        if found["version"] != VERSION:
+        if found["version"] not in range(1, VERSION + 1):
             raise ValueError("a newer version of raftlog has written it")
-        return cls(*(Fields(**found[name] | {"type": _type_of(found[name]["type"])}) for name in cls._fields))
+        return cls(
+            _parse_fields(found["keys"]),
+            _parse_fields(found["values"]),
+            found.get("may_widen", False),
+            tuple(PartitionField(*field) for field in found.get("partition_by", ())),
+            found.get("rewrite_count", 0),
+        )
+
+
+def _parse_fields(found: dict[str, Any]) -> Fields:
+    declared = tuple(map(tuple, found.get("declared", ())))
+    schema = Schema(*found["schema"]) if found.get("schema") else None
+    return Fields(_type_of(found["type"]), found["is_whole"], found["has_schemas"], declared, schema)
 
 
 def _text_of(kind: Type) -> str:
@@ -93,7 +169,7 @@ def _grown(old: Type, new: Type) -> Type:
     if new == UNKNOWN:
         return old
     if old == UNKNOWN:
-        return finished(_without_unknown(new))
+        return finished(_without_unknown(new), unknown=UNKNOWN)
     if types.is_struct(old) and types.is_struct(new):
         own, other = fields_of(old), fields_of(new)
         fields: dict[str, tuple[str, Type]] = {}  # Names within an object can't be empty, or differ only in case.
@@ -106,7 +182,7 @@ def _grown(old: Type, new: Type) -> Type:
     if types.is_map(old) and types.is_map(new):
         return pa.map_(old.key_type, _grown(old.item_type, new.item_type))
     wider = common_type(old, new)
-    return wider if wider != JSON and column_type(wider) == column_type(old) else old
+    return wider if wider not in (JSON, MIXED) and column_type(wider) == column_type(old) else old
 
 
 def _without_unknown(kind: Type) -> Type:
@@ -213,7 +289,7 @@ def column_type(kind: Type) -> Type:
         return pa.float64()
     if types.is_timestamp(kind):
         return pa.string() if kind.unit == "ns" else pa.timestamp("us", kind.tz)
-    return pa.string() if kind == JSON or types.is_time(kind) or types.is_duration(kind) else kind
+    return pa.string() if kind in (JSON, MIXED, UNKNOWN) or types.is_time(kind) or types.is_duration(kind) else kind
 
 
 def column_of(array: pa.Array) -> pa.Array:

@@ -4,56 +4,66 @@ Each record is in exactly one of them, because:
 - rows are committed with their offsets, and only if no other sink has committed since those were read;
 - new columns are committed before a record is called bad, so that two sinks agree on which records are;
 - bad records are committed first, and those that a crash has left ahead of the main table are looked up and skipped;
-- the main table's commit counts the bad records, so that the sink stops if their table has fewer.
+- the main table's commit counts the bad records, so that the sink stops if their table has fewer;
+- a column changes its type in one commit with all its rows.
 """
 
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from functools import partial
 from typing import Final
 
 import numpy as np
 import pyarrow as pa
 
-from raftlog.client.errors import ClientError, NotAuthorized, NotFound, Refused, Unreachable
+from raftlog.client.errors import ClientError, InvalidArgument, NotAuthorized, NotFound, Refused, Unreachable
 from raftlog.ids import TopicId
-from raftlog.records.codec import Part
-from raftlog.records.conversion import subject_of
 from raftlog.records.reader import Events
-from raftlog.records.registry import Failing, SchemaRegistry
+from raftlog.records.registry import Failing
 
 from .. import SAMPLE_DEFAULT
-from ..client import NO_REGISTRY, TableClient
-from ..columns import ERROR, PARTITION, RAW_KEY, RAW_VALUE, UNDECODED
-from ..decoding import Decoder, Origin
-from ..formats.types import UNKNOWN
-from ..sampling import Survey, sample_of
+from ..client import TableClient
+from ..columns import ERROR, OFFSET, PARTITION
+from ..declared import Wanted
+from ..sampling import sample_of
 from ..scan import Offsets, Scanner
-from ..table import TopicTable
-from ..unpacking import unpack
 from . import INTERVAL_S_DEFAULT
-from .layout import REFUSALS, Fields, Layout, column_of, refusals_of
-from .store import BUFFER_BYTES, TOPIC_ID, Overtaken, State, Store
+from .bad_records import ERRORS, REASONS_MAX, Reason, bad_rows, reasons_of
+from .column_choice import ColumnChoice
+from .layout import Layout
+from .partitions import PartitionField, check_partitions
+from .reading import LayoutReader
+from .repair import Repair
+from .retyping import changes_between, retyped_rows
+from .store import BUFFER_BYTES, Overtaken, State, Store
 
 PAUSE_S: Final = 1.0  # The sink waits so long before it looks for new records, or tries again.
 DOUBT_S: Final = 30.0  # A broker that has missed a change may lack the topic or its newest records. The sink believes it after this time.
 BATCHES_MAX: Final = 1000  # The limit for one commit. Each batch needs memory besides its rows.
 GROUP_MARK: Final = "raftlog sink"  # The metadata of the offsets that show the lag. It tells them from those of consumers.
-ERRORS: Final = pa.schema([*UNDECODED, (ERROR, pa.string()), (RAW_KEY, pa.binary()), (RAW_VALUE, pa.binary()), (TOPIC_ID, pa.string())])
+MANY_SHARE: Final = 0.1  # From this share of a commit, its bad records are many.
 
 
 @dataclass(frozen=True, kw_only=True)
 class Options:
-    """With `accepts_loss`, the sink continues after records were deleted before it read them."""
+    """With `accepts_loss`, the sink continues after records were deleted before it read them.
+
+    With `repairs`, it then adds the bad records that fit now. That needs `until_end`.
+    """
 
     until_end: bool = False
     interval_s: float = INTERVAL_S_DEFAULT
     group: str | None = None
     registry: str | None = None
     accepts_loss: bool = False
+    types: Wanted = field(default_factory=Wanted)
+    partition_by: tuple[PartitionField, ...] = ()
+    stops_at_bad: bool = False
+    repairs: bool = False
 
 
 @dataclass(frozen=True)
@@ -63,6 +73,20 @@ class Committed:
     rows: int
     errors: int
     offsets: Mapping[int, int]
+    reasons: Sequence[Reason] = ()
+
+    @property
+    def has_many_errors(self) -> bool:
+        return self.errors > 1 and self.errors >= MANY_SHARE * (self.rows + self.errors)
+
+
+@dataclass
+class Repaired:
+    """The result of a repair: the numbers of records that were added and that stay bad, and the first reasons for these."""
+
+    added: int = 0
+    left: int = 0
+    reasons: list[Reason] = field(default_factory=list)
 
 
 class _Stopped(Exception):
@@ -110,7 +134,11 @@ class Sink:
         self._topic = client.find(topic)
         self._end = self._topic  # With `until_end`, this is where the sink ends.
         self._former_ids: set[TopicId] = set()
-        self._registry: SchemaRegistry | None = None
+        self._reader = LayoutReader(client, self._topic, store, options.registry)
+        self._columns = ColumnChoice(self._reader, store, change=self._change, commit=self._commit, warn=warn)
+        self._is_declared = False  # Types are declared once. Otherwise, two sinks could undo each other's changes for ever.
+        self._repaired_count = 0  # It includes the rows that wait for their commit.
+        self.repaired = Repaired()
         self._is_loaded = self._is_lag_hidden = False
         self._shown: State | None = None  # The group has its offsets since `_shown_s`.
         self._shown_s = 0.0
@@ -187,12 +215,15 @@ class Sink:
             self._load()
         if self._store.state is None and not self._create(scanner):
             return True
+        self._declare()
         while not self._scan(scanner):
             pass
         if self._options.until_end or time.monotonic() >= self._due_s:
             self._commit()
             self._refresh()
             self._show_lag()
+        if self._options.repairs and self.errors.state is not None:
+            self._repair()
         return True
 
     def _refresh(self) -> None:
@@ -206,14 +237,18 @@ class Sink:
 
     def _scan(self, scanner: Scanner) -> bool:
         """Add the unread records. Return False as soon as new columns need smaller chunks."""
-        with closing(scanner.chunks(self._unread(), rows_max=self._table.rows_max, part_bytes=self._table.part_bytes)) as chunks:
+        table = self._reader.table
+        with closing(scanner.chunks(self._unread(), rows_max=table.rows_max, part_bytes=table.part_bytes)) as chunks:
             for raw, covered in chunks:
                 if not self._add(raw):
                     return False
                 self._offsets |= {partition: each.stop for partition, each in covered.items()}
-                if self._size_bytes >= BUFFER_BYTES or len(self._rows) >= BATCHES_MAX:
-                    self._commit()
+                self._commit_if_full()
         return True
+
+    def _commit_if_full(self) -> None:
+        if self._size_bytes >= BUFFER_BYTES or len(self._rows) >= BATCHES_MAX:
+            self._commit()
 
     @property
     def _topic_id(self) -> str:
@@ -225,6 +260,7 @@ class Sink:
 
     def _load(self) -> None:
         """Continue after the last commit. The bad records are loaded first, because their table is created last."""
+        self._rows, self._bad, self._size_bytes = [], [], 0
         for store in (self.errors, self._store):
             store.load(self._topic_id)
         if self._store.state is not None and self._store.state.bad_count > self._bad_count:
@@ -245,13 +281,21 @@ class Sink:
             if state.bad_count > self._bad_count:
                 problem = f"{self.errors.place} was set back or deleted, and has {self._bad_count} of {state.bad_count} bad records"
                 self._lose(f"{problem}; the sink copies them again only if {self._store.place} is set back as far")
+            self._repaired_count = max(state.repaired_count, ahead.repaired_count if ahead else 0)
+            if self._repaired_count > state.repaired_count:
+                self._store.refresh(self._topic_id)  # A repair may have committed to both tables meanwhile.
+                problem = f"{self._store.place} was set back, and lacks {self._repaired_count - state.repaired_count} repaired records"
+                self._lose(f"{problem}; they are bad records again if {self.errors.place} is set back as far")
+            if self._options.partition_by not in ((), state.layout.partition_by):
+                made = " and ".join(map(str, state.layout.partition_by)) or "nothing"
+                raise InvalidArgument(f"the sink has partitioned {self._store.place} by {made}; --partition-by can't change an existing table")
             self._offsets = dict(state.offsets) or self._starts()
             self._done = {
                 partition: self.errors.offsets_from(self._topic_id, partition=partition, start=self._offsets.get(partition, 0)).to_numpy()
                 for partition, offset in (ahead.offsets.items() if ahead else ())
                 if offset > self._offsets.get(partition, 0)
             }
-            self._use(state.layout)
+            self._reader.use(state.layout)
             for store in (self.errors, self._store):
                 store.keep_acceptance()
         self._is_loaded = True
@@ -282,100 +326,109 @@ class Sink:
 
     def _create(self, scanner: Scanner) -> bool:
         """Create the table with the columns for a sample. Return False if there is no record to choose them by."""
-        surveys = self._surveys(Layout(), sample_of(scanner, self._topic.offsets, SAMPLE_DEFAULT))
-        if surveys is not None:
-            self._offsets = self._starts()
-            self._change(Layout(*(Fields().grown(survey, joins_names=self._store.JOINS_NAMES) for survey in surveys)))
-        return surveys is not None
+        layout = self._reader.first_layout(sample_of(scanner, self._topic.offsets, SAMPLE_DEFAULT), self._options.types)
+        if layout is None:
+            return False
+        self._offsets = self._starts()
+        self._columns.create(layout._replace(partition_by=self._options.partition_by))
+        self._is_declared = True
+        return True
 
-    def _find_registry(self) -> SchemaRegistry | None:
-        self._registry = self._registry or self._client.registry(self._options.registry)
-        return self._registry
+    def _declare(self) -> None:
+        if not self._is_declared:
+            self._columns.declare(self._options.types)
+            self._is_declared = True
 
-    def _surveys(self, layout: Layout, sample: Iterable[pa.RecordBatch]) -> tuple[Survey, Survey] | None:
-        """Return the surveys of the keys and the values of these records, or None if there are no records."""
-        keys, values = self._client.surveys(self._topic, self._find_registry, is_named=self._options.registry is not None or layout.keys.has_schemas)
-        keys.is_structured, values.is_structured = layout.keys.is_structured, layout.values.is_structured
-        keys.has_text_times = values.has_text_times = True
-        count = 0
-        for raw in sample:
-            values.add(raw)
-            keys.add(raw)
-            count += len(raw)
-        if values.lacks_schemas and layout.values == Fields() and self._options.registry != NO_REGISTRY:
-            problem = f"{self._topic.name}: the values seem to have a schema that no registry has"
-            raise ClientError(f"{problem}; name their registry with --registry, or keep them as bytes with --registry {NO_REGISTRY}")
-        return (keys, values) if count else None
-
-    def _grown(self, raw: pa.RecordBatch) -> Layout:
-        """Return the layout with the new fields of these records."""
-        surveys = self._surveys(self._layout, [raw])
-        assert surveys is not None
-        parts = zip(self._layout, surveys, strict=True)
-        return Layout(*(fields.grown_in_order(survey, raw, joins_names=self._store.JOINS_NAMES) for fields, survey in parts))
-
-    def _use(self, layout: Layout) -> None:
-        def decoder(part: Part, fields: Fields) -> Decoder:
-            registry = self._find_registry() if fields.has_schemas else None
-            if fields.has_schemas and registry is None:
-                raise ClientError(f"the records of {self._store.place} have schemas; name their registry with --registry")
-            origin = Origin(part, subject_of(self._topic.name, part), None if registry is None else registry.codec)
-            return Decoder(origin, fields.type, is_whole=fields.is_whole)
-
-        self._layout, self._decoders = layout, (decoder("key", layout.keys), decoder("value", layout.values))
-        self._table = TopicTable(self._client.session(), self._topic, keys=self._decoders[0], values=self._decoders[1])
-        self._empty = pa.table(_for_table(self._table.decoded(unpack([]))))
+    def _state(self) -> State:
+        layout = self._reader.layout
+        return State(self._topic_id, dict(self._offsets), layout, self._topic.name, self._bad_count, self._repaired_count)
 
     def _change(self, layout: Layout) -> None:
-        """Commit new columns. Raises Overtaken."""
+        """Commit new columns. If a column changes, all rows are written again. Raises Overtaken."""
         self._commit()
         self._is_loaded = False
-        self._use(layout)
-        self._store.commit(State(self._topic_id, dict(self._offsets), layout, self._topic.name, self._bad_count), self._empty)
+        changes = [] if self._store.state is None else changes_between(self._reader.layout, layout)
+        if changes:
+            self._reader.use(layout._replace(rewrite_count=layout.rewrite_count + 1))
+            self._events.warn(f"rewriting {self._store.place}: {', '.join(map(str, changes))}")
+            in_table = [change.named(self._store.column_name) for change in changes]
+            self._store.rewrite(self._state(), partial(retyped_rows, in_table))
+        else:
+            self._reader.use(layout)
+            check_partitions(layout.partition_by, self._reader.empty.schema)
+            self._store.commit(self._state(), self._reader.empty)
         self._is_loaded = True
 
     def _add(self, raw: pa.RecordBatch) -> bool:
-        """Decode records for the next commit. If some do not fit or have a new schema, first add the columns that they need.
+        """Decode records for the next commit. Raises ClientError at a record that the sink must not pass.
 
-        Return False, and add no record, if these columns change the limits of a chunk.
+        Return False, and add no record, if new columns change the limits of a chunk.
         """
         for partition, offsets in self._done.items():
             raw = raw.filter(~((raw["partition"].to_numpy() == partition) & np.isin(raw["offset"].to_numpy(), offsets)))
         if not len(raw):
             return True
-        schema_count = sum(decoder.schema_count for decoder in self._decoders)
-        rows = self._table.decoded(raw)
-        if rows[ERROR].null_count < len(rows) or schema_count < sum(decoder.schema_count for decoder in self._decoders):
-            layout = self._grown(pa.concat_batches([raw[:1], raw.filter(rows[ERROR].is_valid())]))
-            if layout != self._layout:
-                before = self._table
-                self._change(layout)
-                if (before.rows_max, before.part_bytes) != (self._table.rows_max, self._table.part_bytes):
-                    return False
-                rows = self._table.decoded(raw)
-        try:
-            good = _for_table(rows)
-        except REFUSALS:
-            rows = _with_refusals(rows)
-            good = _for_table(rows)
-        if rows[ERROR].null_count < len(rows):
-            columns = [*rows.select([*UNDECODED.names, ERROR]).columns, raw["key"], raw["value"], pa.repeat(self._topic_id, len(raw))]
-            self._bad.append(pa.record_batch(columns, schema=ERRORS).filter(rows[ERROR].is_valid()))
+        fitted = self._columns.fit(raw)
+        if fitted is None:
+            return False
+        rows, good = self._reader.sorted_out(fitted.rows)
+        end, advice = fitted.conflict_row, "its schema has a type that the table's column can't hold"
+        if self._options.stops_at_bad and len(good) < len(rows):
+            end, advice = rows[ERROR].is_valid().index(True).as_py(), "it is a bad record"
+        if end is None:
+            self._keep(raw, rows, good)
+            return True
+        self._keep(raw[:end], *self._reader.sorted_out(rows[:end]))
+        for partition, offset in zip(raw["partition"][:end].to_pylist(), raw["offset"][:end].to_pylist(), strict=True):
+            self._offsets[partition] = offset + 1
+        (row,) = rows.select([PARTITION, OFFSET, ERROR])[end : end + 1].to_pylist()
+        raise ClientError(f"stopped before {self._topic.name}-{row[PARTITION]}, offset {row[OFFSET]}, because {advice}: {row[ERROR]}")
+
+    def _keep(self, raw: pa.RecordBatch, rows: pa.RecordBatch, good: pa.RecordBatch) -> None:
+        if len(good) < len(rows):
+            self._bad.append(bad_rows(rows, raw, self._topic_id))
             self._size_bytes += self._bad[-1].nbytes
         self._rows.append(good)
         self._size_bytes += good.nbytes
-        return True
+
+    def _repair(self) -> None:
+        """Move the bad records that fit now into the main table. Raises Overtaken."""
+        repair = Repair(self._store, self.errors, self._topic_id)
+        repair.finish_earlier()
+        self.repaired = Repaired(added=self.repaired.added)
+        added: list[pa.Table] = []
+        for raw in repair.records():
+            while len(raw):
+                self._events.polling()
+                fitted = self._columns.fit(raw[: self._reader.table.rows_max])
+                if fitted is not None:
+                    added.append(self._keep_repaired(fitted.rows))
+                    raw = raw[len(fitted.rows) :]
+        self._commit()
+        repair.remove(added)
+
+    def _keep_repaired(self, decoded: pa.RecordBatch) -> pa.Table:
+        """Return the partitions and offsets of the rows that fit."""
+        rows, good = self._reader.sorted_out(decoded)
+        self._rows.append(good)
+        self._size_bytes += good.nbytes
+        self._repaired_count += len(good)
+        self._commit_if_full()
+        self.repaired.left += len(rows) - len(good)
+        self.repaired.reasons += reasons_of(pa.table(rows.filter(rows[ERROR].is_valid())))
+        del self.repaired.reasons[REASONS_MAX:]
+        return pa.table(good.select([PARTITION, OFFSET]))
 
     def _commit(self) -> None:
         """Commit what was read, if anything. Raises Overtaken. After any error, the tables are loaded again."""
         before = self._store.state
         if not self._is_loaded or before is None:
             return
-        is_needed = self._store.needs_commit or self.errors.needs_commit
+        is_needed = self._store.needs_commit or self.errors.needs_commit or before.repaired_count != self._repaired_count
         if before.offsets == self._offsets and before.bad_count <= self._bad_count and not is_needed:
             return  # An accepted loss of bad records is committed, too, so that the next start does not stop at it.
         self._is_loaded = False
-        rows, bad = pa.Table.from_batches(self._rows, self._empty.schema), pa.Table.from_batches(self._bad, ERRORS)
+        rows, bad = pa.Table.from_batches(self._rows, self._reader.empty.schema), pa.Table.from_batches(self._bad, ERRORS)
         self._rows, self._bad, self._size_bytes = [], [], 0
         if len(bad) or self.errors.needs_commit:
             self._store.refresh(self._topic_id)  # Another sink may have found columns for these records.
@@ -383,10 +436,12 @@ class Sink:
                 self.errors.commit(State(self._topic_id, {}, Layout()), bad[:0])
             known = self.errors.state.offsets if self.errors.state else {}
             offsets = {partition: max(known.get(partition, 0), self._offsets.get(partition, 0)) for partition in {*known, *self._offsets}}
-            self.errors.commit(State(self._topic_id, offsets, Layout(), bad_count=self._bad_count + len(bad)), bad)
-        self._store.commit(State(self._topic_id, dict(self._offsets), self._layout, bad_count=self._bad_count), rows)
+            removed_count = self.errors.state.repaired_count if self.errors.state else 0
+            self.errors.commit(State(self._topic_id, offsets, Layout(), None, self._bad_count + len(bad), removed_count), bad)
+        self._store.commit(self._state(), rows)
+        self.repaired.added += min(len(rows), self._repaired_count - before.repaired_count)
         self._is_loaded, self._due_s = True, time.monotonic() + self._options.interval_s
-        committed = Committed(len(rows), len(bad), dict(self._offsets))
+        committed = Committed(len(rows), len(bad), dict(self._offsets), reasons_of(bad))
         del rows, bad
         self._show_lag()
         self._report(committed)
@@ -406,20 +461,3 @@ class Sink:
             if not self._is_lag_hidden:
                 self._events.warn(f"the group {self._group} does not show the lag: {error}")
             self._is_lag_hidden = True
-
-
-def _with_refusals(rows: pa.RecordBatch) -> pa.RecordBatch:
-    """Give an error to each row with a value that its column in the table can't hold."""
-    errors = rows[ERROR].to_pylist()
-    for name in rows.schema.names:
-        for row, problem in refusals_of(rows[name]).items():
-            errors[row] = errors[row] or f"the column {name} can't hold the value: {problem}"
-    return rows.set_column(rows.schema.get_field_index(ERROR), ERROR, pa.array(errors, pa.string()))
-
-
-def _for_table(rows: pa.RecordBatch) -> pa.RecordBatch:
-    """Return the rows without an error, in the types of the table. Raises one of REFUSALS."""
-    if rows[ERROR].null_count < len(rows):
-        rows = rows.filter(rows[ERROR].is_null())
-    names = [field.name for field in rows.schema if field.type != UNKNOWN and field.name not in (ERROR, RAW_KEY, RAW_VALUE)]
-    return pa.record_batch([rows[name] if name == PARTITION else column_of(rows[name]) for name in names], names)

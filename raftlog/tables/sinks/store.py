@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import ClassVar, Final, NamedTuple
@@ -13,6 +13,7 @@ import pyarrow as pa
 from raftlog.client.errors import ClientError
 
 from .layout import Layout, Place, leaves_of
+from .partitions import PartitionField
 
 LAYOUT_PROPERTY: Final = "raftlog.columns"
 TOPIC_PROPERTY: Final = "raftlog.topic"
@@ -35,6 +36,7 @@ class State(NamedTuple):
     layout: Layout
     topic_name: str | None = None  # It never changes. A table of bad records has none.
     bad_count: int = 0  # So many records, of all topics, were added to the table of bad records. Both tables keep this number.
+    repaired_count: int = 0  # So many of them were moved to the main table. See repair.py.
 
 
 class Overtaken(Exception):
@@ -48,6 +50,7 @@ class Store(ABC):
     CONFLICTS: ClassVar[tuple[type[Exception], ...]]  # These errors mean that the table was changed after it was loaded.
     FIRST_FILES: ClassVar[str]  # A sink writes such files before the table exists.
     JOINS_NAMES: ClassVar[bool] = False  # True if the format can't tell a field `a.b` from the field `b` within `a`.
+    NULL_PARTITIONS: ClassVar[tuple[str, ...]] = ()  # The format reads these values of a partition column as null.
 
     def __init__(self, place: str, name: str, directory: Path | None) -> None:
         self.place, self.name, self._local = place, name, directory
@@ -55,6 +58,7 @@ class Store(ABC):
         self.on_loss: Callable[[str], None] | None = None  # It is told if rows before the offsets may be missing, and may raise ClientError.
         self.needs_commit = False  # True if the state was found in the table's history, which expires.
         self._commits = 0
+        self._partition_by: tuple[PartitionField, ...] = ()
 
     def load(self, topic_id: str) -> None:
         """Read the newest state. Later commits succeed only if no other sink has committed since."""
@@ -67,6 +71,8 @@ class Store(ABC):
                 if self.state is None:
                     raise self._occupied(file)
             self.needs_commit &= self.state is not None
+            if self.state is not None:
+                self._partition_by = self.state.layout.partition_by
 
     def refresh(self, topic_id: str) -> None:
         """Learn of the commits of other programs, such as a compaction. Raises Overtaken if the state has changed."""
@@ -79,21 +85,46 @@ class Store(ABC):
 
     def commit(self, state: State, rows: pa.Table) -> None:
         """Add rows and replace the state in one step. A commit that creates the table or changes its layout has no rows. Raises Overtaken."""
+        self._partition_by = state.layout.partition_by
+        rows = rows.rename_columns([self.column_name(name) for name in rows.schema.names])
+
+        def write(state: State) -> None:
+            assert not len(rows) or (self.state is not None and self.state.layout == state.layout)
+            if self.state is None:
+                self._create(state, rows.schema)
+            else:
+                self._check(rows.schema)
+                self._commit(state, rows)
+
+        self._attempt(state, write)
+
+    def rewrite(self, state: State, convert: Callable[[pa.Table], pa.Table]) -> None:
+        """Replace all rows and the state in one step. `convert` may leave out rows, and change columns. Raises Overtaken."""
+        self._attempt(state, lambda state: self._rewrite(state, convert))
+
+    def _attempt(self, state: State, write: Callable[[State], None]) -> None:
         state = state if self.state is None else state._replace(topic_name=self.state.topic_name)
         assert state.topic_id is not None
-        rows = rows.rename_columns([self._column_name(name) for name in rows.schema.names])
         for _ in range(ATTEMPTS_MAX):
             self.refresh(state.topic_id)
-            assert not len(rows) or (self.state is not None and self.state.layout == state.layout)
             with self._errors(), suppress(*self.CONFLICTS):
-                if self.state is None:
-                    self._create(state, rows.schema)
-                else:
-                    self._check(rows.schema)
-                    self._commit(state, rows)
+                write(state)
                 self.state, self.needs_commit = state, False
                 return
         raise ClientError(f"{self.place}: other programs changed the table during each of {ATTEMPTS_MAX} attempts to commit")
+
+    def tables(self, columns: Sequence[str] | None = None) -> Iterator[pa.Table]:
+        """Yield the rows of the loaded version in parts. `columns` are names of the reader; those that the table lacks are left out."""
+        with self._errors():
+            schema = self._schema()
+            if columns is not None:
+                names = [name for name in map(self.column_name, columns) if name in schema.names]
+                schema = pa.schema(map(schema.field, names))
+            yield from self._tables(schema) if schema.names else ()
+
+    def row_count(self) -> int:
+        with self._errors():
+            return self._row_count()
 
     def keep_acceptance(self) -> None:  # noqa: B027 - only Iceberg calls on_loss
         """Store that `on_loss` has returned, so that the next start does not stop at the same loss."""
@@ -113,8 +144,10 @@ class Store(ABC):
         with self._errors():
             return self._offsets_from(topic_id, partition, start).combine_chunks()
 
-    def _column_name(self, name: str) -> str:
-        return name
+    def column_name(self, name: str) -> str:
+        """Return the name that a column of the reader has in the table."""
+        days = {field.day_name.lower().rstrip("_") for field in self._partition_by if field.is_by_day}
+        return f"{name}_" if name.lower().rstrip("_") in days else name
 
     def _first_properties(self, state: State) -> dict[str, str]:
         return {LAYOUT_PROPERTY: state.layout.text()} | ({} if state.topic_name is None else {TOPIC_PROPERTY: state.topic_name})
@@ -166,6 +199,16 @@ class Store(ABC):
     @abstractmethod
     def _commit(self, state: State, rows: pa.Table) -> None:
         """Raise one of CONFLICTS if the table has changed since it was loaded. The library must not try again by itself."""
+
+    @abstractmethod
+    def _rewrite(self, state: State, convert: Callable[[pa.Table], pa.Table]) -> None:
+        """Raise one of CONFLICTS as `_commit` does."""
+
+    @abstractmethod
+    def _tables(self, schema: pa.Schema) -> Iterator[pa.Table]: ...
+
+    @abstractmethod
+    def _row_count(self) -> int: ...
 
     @abstractmethod
     def _tidy(self) -> None: ...

@@ -1,0 +1,77 @@
+"""Converts a simple value of one schema for the column of another version. Nothing is rounded."""
+
+from __future__ import annotations
+
+import math
+from decimal import Decimal
+from functools import partial
+from typing import Any, Final
+
+import pyarrow as pa
+from msgspec import Raw
+from pyarrow import types
+
+from raftlog.records.formats.problems import Mismatch, is_not
+from raftlog.records.formats.values import integer_of, string_of, utf_8_of
+
+from .simple_values import INT64, Convert, exact_double, fitting, in_unit
+from .types import PER_SECOND, Type, integers_of, is_number
+
+DAY_S: Final = 86_400
+
+
+def cast_for(source: Type, target: Type) -> Convert | None:
+    """Return the function for values as Arrow takes them, or None if no value can be converted.
+
+    A time is its stored number, because Avro resolves schemas without their logical types.
+    """
+    if source == pa.string() and target == pa.binary():
+        return utf_8_of
+    if source == pa.binary() and target == pa.string():
+        return string_of
+    if is_same_time(source, target):
+        return partial(_rescaled, source, target)
+    if types.is_integer(source) and types.is_temporal(target):
+        return partial(_count, target)
+    if is_number(target) and (is_number(source) or types.is_temporal(source) or source == pa.bool_()):
+        return partial(_number, target)
+    return None
+
+
+def is_same_time(first: Type, second: Type) -> bool:
+    """True for two timestamps, and for two times of day."""
+    both = (first, second)
+    return all(map(types.is_timestamp, both)) or all(map(types.is_time, both))
+
+
+def _rescaled(source: Type, target: Type, count: int) -> int:
+    found = in_unit(count * 10**9 // PER_SECOND[source.unit], target)
+    if found is None:
+        raise Mismatch(f"{count} {source.unit} is not of type {target}")
+    return found
+
+
+def _count(target: Type, count: int) -> int:
+    allowed = INT64 if target.bit_width == 64 else integers_of(pa.int32())
+    if types.is_time(target):
+        allowed = range(DAY_S * PER_SECOND[target.unit])
+    return integer_of(count, allowed, str(target))
+
+
+def _number(target: Type, number: Any) -> Any:
+    if isinstance(number, float) and types.is_floating(target):
+        return _narrowed(number, target)
+    if isinstance(number, float) and not math.isfinite(number):
+        raise is_not(number, str(target))
+    digits = Raw(str(number).encode()) if isinstance(number, float | Decimal) else int(number)
+    if types.is_integer(target):
+        return integer_of(digits, integers_of(target), str(target))
+    if types.is_decimal(target):
+        return fitting(Decimal(str(number) if isinstance(number, float) else number), target)
+    return _narrowed(exact_double(digits), target)
+
+
+def _narrowed(number: float, target: Type) -> float:
+    if target != pa.float64() and not math.isnan(number) and pa.scalar(number, target).as_py() != number:
+        raise Mismatch(f"a float can't keep the digits of {number}")
+    return number

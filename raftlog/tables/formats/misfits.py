@@ -1,0 +1,127 @@
+"""Says why a value does not fit its column, and which declared type would hold it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Any, Final
+
+import pyarrow as pa
+from msgspec import Raw
+from pyarrow import types
+
+from raftlog.records.declared_types import ITEM, Place, text_of_place
+from raftlog.records.formats.problems import Mismatch
+
+from .evolution import evolved_type
+from .inference import Guess
+from .places import type_at
+from .shapes import UnfitValue
+from .simple_values import lenient_parser
+from .types import DECIMAL_DIGITS_MAX, JSON, MIXED, UNKNOWN, Type, common_type, is_number
+
+TIMESTAMPS: Final = [pa.timestamp(unit, "UTC") for unit in ("us", "ms", "s", "ns")]
+ROOMY_DECIMAL: Final = pa.decimal128(DECIMAL_DIGITS_MAX, 18)  # It holds every long, and most doubles.
+NAMES: Final = {pa.bool_(): "boolean", pa.binary(): "binary", pa.date32(): "date"}
+
+
+class Misfit(str):
+    """The reason why a field does not fit, with the type that it needs."""
+
+    __slots__ = ("is_evolved", "needed", "place", "value")
+
+    place: Place
+    value: Any
+    needed: Type
+    is_evolved: bool  # True if the record's schema has a type that the column can't hold.
+
+
+def explained(problem: Mismatch, *, columns: Type, schema: Type, option: Callable[[str], str] | None) -> str:
+    """Return the reason for one record. `schema` has its fields, and `option` spells a declaration."""
+    reason = f"does not fit the columns: {problem}"
+    if not isinstance(problem, UnfitValue):
+        return reason
+    place = _place_of(problem, columns, schema)
+    current, given = type_at(columns, place), type_at(schema, place)
+    needed = current if given == UNKNOWN else _type_for_schema(current, given)
+    is_evolved = needed != current
+    if not is_evolved:
+        needed = _type_for_value(current, problem.value)
+        is_evolved = given != UNKNOWN and needed != current and types.is_timestamp(needed)
+    if option is not None:
+        reason += f"; {option(declaration_of(place, needed))} would hold it"
+    misfit = Misfit(reason)
+    misfit.place, misfit.value = place, problem.value
+    misfit.needed, misfit.is_evolved = needed, is_evolved
+    return misfit
+
+
+def _place_of(problem: Mismatch, columns: Type, schema: Type) -> Place:
+    """Follow the path of the problem, but not into a value that the schema has as JSON."""
+    place: Place = ()
+    for step in problem.path:
+        if type_at(schema, place) == JSON:
+            break
+        place = (*place, str(step) if types.is_struct(type_at(columns, place)) else ITEM)
+    return place
+
+
+def _type_for_schema(current: Type, given: Type) -> Type:
+    if types.is_integer(given) and types.is_temporal(current):
+        return current
+    if is_number(given) and types.is_temporal(current):
+        return given
+    return evolved_type(current, given, may_repeat=True)
+
+
+def _type_for_value(current: Type, value: Any) -> Type:
+    guess = Guess()
+    guess.add([value])
+    own = guess.type()
+    if types.is_nested(own):
+        return own if current == UNKNOWN else JSON
+    for candidate in _candidates(current, own, is_number_in_json=type(value) in (int, Raw)):
+        try:
+            lenient_parser(candidate)(value)
+        except Mismatch:
+            continue
+        return candidate
+    return JSON if types.is_nested(current) else pa.string()
+
+
+def _candidates(current: Type, own: Type, *, is_number_in_json: bool) -> Iterator[Type]:
+    """Yield types that hold the values of a column, the closest first."""
+    if current == UNKNOWN:
+        yield own
+    elif types.is_timestamp(current):
+        yield from TIMESTAMPS
+    elif is_number(current):
+        yield current  # A declared type also takes a number in a string.
+        if is_number_in_json and not types.is_floating(current):
+            yield common_type(current, own)
+        yield from (pa.float64(), ROOMY_DECIMAL)
+    elif current == pa.bool_():
+        yield current
+
+
+def declaration_of(place: Place, kind: Type) -> str:
+    """Return a value for --types."""
+    return f"{text_of_place(place)}={name_of(kind)}"
+
+
+def name_of(kind: Type) -> str:
+    """Return the name of the closest type that can be declared."""
+    if types.is_integer(kind):
+        return "decimal(20,0)" if kind == pa.uint64() else "long"
+    if types.is_floating(kind):
+        return "double"
+    if types.is_decimal(kind):
+        return f"decimal({DECIMAL_DIGITS_MAX},{kind.scale})"
+    if types.is_timestamp(kind) and kind.tz:
+        return "timestamp" if kind.unit == "us" else f"timestamp({kind.unit})"
+    if types.is_list(kind):
+        return f"list<{name_of(kind.value_type)}>"
+    if types.is_map(kind):
+        return f"map<{name_of(kind.item_type)}>"
+    if types.is_struct(kind) or kind == JSON:
+        return "json"
+    return "string" if kind == MIXED else NAMES.get(kind, "string")

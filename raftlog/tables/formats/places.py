@@ -1,0 +1,72 @@
+"""Fields within types, by the names that lead to them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import TypeAlias
+
+import pyarrow as pa
+from pyarrow import types
+
+from raftlog.records.declared_types import ITEM, Place
+
+from .types import UNKNOWN, Type, fields_of
+
+Places: TypeAlias = frozenset[Place]  # Each stands for a field and for all that is within it.
+
+
+def parts_of(kind: Type) -> dict[str, Type]:
+    """Return the types directly within a type, by their steps."""
+    if types.is_struct(kind):
+        return fields_of(kind)
+    if types.is_map(kind):
+        return {ITEM: kind.item_type}
+    return {ITEM: kind.value_type} if types.is_list(kind) else {}
+
+
+def type_at(kind: Type, place: Place) -> Type:
+    """Return UNKNOWN if there is no such field."""
+    for step in place:
+        kind = parts_of(kind).get(step, UNKNOWN)
+    return kind
+
+
+def with_type_at(kind: Type, place: Place, inner: Type) -> Type:
+    """Return a type that has `inner` at this place. The structs and lists on the way are added."""
+    if not place:
+        return inner
+    step, rest = place[0], place[1:]
+    part = with_type_at(type_at(kind, (step,)), rest, inner)
+    if step == ITEM and ITEM not in getattr(kind, "names", ()):
+        return pa.map_(kind.key_type, part) if types.is_map(kind) else pa.list_(part)
+    fields = fields_of(kind) if types.is_struct(kind) else {}
+    return pa.struct(fields | {step: part})
+
+
+def simple_types(kind: Type, place: Place = ()) -> Iterator[tuple[Place, Type]]:
+    """Yield each type within a type that has no others in it, with its place."""
+    if not types.is_nested(kind):
+        yield place, kind
+    for step, part in parts_of(kind).items():
+        yield from simple_types(part, (*place, step))
+
+
+def with_simple_types(kind: Type, replace: Callable[[Type], Type]) -> Type:
+    """Replace each type within a type that has no others in it. The keys of maps stay."""
+    if types.is_struct(kind):
+        return pa.struct({field.name: with_simple_types(field.type, replace) for field in kind})
+    if types.is_map(kind):
+        return pa.map_(kind.key_type, with_simple_types(kind.item_type, replace))
+    if types.is_list(kind):
+        return pa.list_(with_simple_types(kind.value_type, replace))
+    return replace(kind)
+
+
+def within(places: Places, step: str) -> Places:
+    """Return the places as the field at this step sees them."""
+    return frozenset(place[1:] for place in places if place[:1] in ((), (step,)))
+
+
+def covers(places: Places, place: Place) -> bool:
+    """True if the place is one of these, or within one."""
+    return any(place[:end] in places for end in range(len(place) + 1))

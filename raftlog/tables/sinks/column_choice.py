@@ -1,0 +1,135 @@
+"""Decides when the columns of a table change.
+
+New fields always add columns. A type or a name changes by itself only while the table is young,
+because all rows are written again for that. Later it changes only if the user declares it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final, NamedTuple
+
+import pyarrow as pa
+
+from raftlog.client.errors import ClientError
+from raftlog.records.declared_types import text_of_place
+
+from .. import SAMPLE_DEFAULT
+from ..declared import Wanted, as_option
+from ..formats.misfits import declaration_of
+from ..formats.places import simple_types, type_at
+from ..formats.types import MIXED
+from .layout import Layout
+from .reading import Growth, LayoutReader, RowMisfit
+from .retyping import changes_between, retyped_rows
+from .store import Store
+from .widening import widened
+
+YOUNG_ROWS_MAX: Final = SAMPLE_DEFAULT  # So many records choose the types, whether they come at once or one by one.
+WIDENINGS_MAX: Final = 100  # The limit for one chunk. Each decodes it again.
+
+
+class Fitted(NamedTuple):
+    """Decoded records. `conflict_row` is the first one whose schema has a type that its column can't hold."""
+
+    rows: pa.RecordBatch
+    conflict_row: int | None
+
+
+class ColumnChoice:
+    """Its methods raise ClientError and Overtaken."""
+
+    def __init__(
+        self, reader: LayoutReader, store: Store, *, change: Callable[[Layout], None], commit: Callable[[], None], warn: Callable[[str], None]
+    ) -> None:
+        """`change` commits a layout, and makes it that of the reader. `commit` commits the rows that wait."""
+        self._reader, self._store = reader, store
+        self._change, self._commit, self._warn = change, commit, warn
+        self._is_grown_up = False
+
+    def create(self, layout: Layout) -> None:
+        self._adopt(layout)
+
+    def declare(self, wanted: Wanted) -> None:
+        """Give an existing table the declared types."""
+        if not wanted.declaration:
+            return
+        layout = self._reader.layout.declaring(wanted.resolve(self._reader.find_registry))
+        if (problem := self._obstacle(layout)) is not None:
+            raise ClientError(f"{self._store.place}: {problem}; declare another type, or fill a new table")
+        self._adopt(layout)
+
+    def fit(self, raw: pa.RecordBatch) -> Fitted | None:
+        """Decode records, after the table has got the columns that they need. Return None if these change the limits of a chunk."""
+        before = self._reader.table
+        rows = before.decoded(raw)
+        if (growth := self._reader.growth(raw, rows)) is not None:
+            self._grow(growth)
+        table = self._reader.table
+        if (before.rows_max, before.part_bytes) != (table.rows_max, table.part_bytes):
+            return None
+        if table is not before:
+            rows = table.decoded(raw)
+        misfits = list(self._reader.misfits(raw, rows))
+        for _ in range(WIDENINGS_MAX):
+            if not self._widen(misfits):
+                break
+            rows = self._reader.table.decoded(raw)
+            misfits = list(self._reader.misfits(raw, rows))
+        return Fitted(rows, min((each.row for each in misfits if each.misfit.is_evolved), default=None))
+
+    def _grow(self, growth: Growth) -> None:
+        if growth.best == growth.additive or (self._is_young() and self._obstacle(growth.best) is None):
+            self._adopt(growth.best)
+            return
+        self._adopt(growth.additive)
+        for outer, old, new in growth.renamings:
+            self._warn(f"{self._store.place}: the schema has renamed {text_of_place((*outer, old))} to {new}; earlier rows keep the old column")
+
+    def _widen(self, misfits: list[RowMisfit]) -> bool:
+        """Widen each column that can hold its first misfit then. Return False if there is none."""
+        layout = before = self._reader.layout
+        tried = set()
+        for _, part, misfit in misfits if layout.may_widen else ():
+            fields = layout.fields_of(part)
+            is_unchanged = type_at(fields.type, misfit.place) == type_at(before.fields_of(part).type, misfit.place)
+            attempt = (part, misfit.place, misfit.needed, type(misfit.value))
+            if attempt in tried or not is_unchanged:
+                continue
+            tried.add(attempt)
+            wider = layout.with_fields(part, widened(fields, misfit))
+            if wider != layout and self._is_young() and self._obstacle(wider) is None:
+                layout = wider
+        self._adopt(layout)
+        return layout != before
+
+    def _is_young(self) -> bool:
+        if self._reader.layout.may_widen and not self._is_grown_up:
+            self._commit()
+            self._is_grown_up = self._store.row_count() >= YOUNG_ROWS_MAX
+        return self._reader.layout.may_widen and not self._is_grown_up
+
+    def _obstacle(self, layout: Layout) -> str | None:
+        """Return why the committed rows can't take this layout, or None. It reads the columns that would change."""
+        changes = changes_between(self._reader.layout, layout)
+        partition_columns = {field.column for field in layout.partition_by}
+        for change in changes:
+            if change.old_name in partition_columns:
+                return f"the table is partitioned by {change.old_name}, so this column can't change"
+        in_table = [change.named(self._store.column_name) for change in changes]
+        for rows in self._store.tables([change.old_name for change in changes]):
+            try:
+                retyped_rows(in_table, rows)
+            except ValueError as error:
+                return str(error)
+        return None
+
+    def _adopt(self, layout: Layout) -> None:
+        before = self._reader.layout
+        if layout == before and self._store.state is not None:
+            return
+        self._change(layout)
+        for place, kind in simple_types(layout.values.type):
+            if kind == MIXED and type_at(before.values.type, place) != MIXED:
+                fix = as_option(declaration_of(place, pa.float64()))
+                self._warn(f"{self._store.place}: {text_of_place(place)} has strings, so its numbers are stored as text; {fix} would make numbers")

@@ -1,0 +1,173 @@
+"""Decodes records for the layout of a table, and finds the layouts that further records need."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import NamedTuple
+
+import numpy as np
+import pyarrow as pa
+
+from raftlog.client.errors import ClientError
+from raftlog.records.codec import Part, SchemaId
+from raftlog.records.conversion import PARTS, subject_of
+from raftlog.records.registry import SchemaRegistry
+
+from ..client import NO_REGISTRY, TableClient
+from ..columns import ERROR, PARTITION, RAW_KEY, RAW_VALUE
+from ..declared import Declared, Wanted, as_option, option_for_keys
+from ..decoding import Decoder
+from ..formats.evolution import Renaming
+from ..formats.misfits import Misfit
+from ..formats.places import covers
+from ..formats.types import UNKNOWN
+from ..origin import Origin, binary_format
+from ..sampling import Survey
+from ..scan import Topic
+from ..table import TopicTable
+from ..unpacking import unpack
+from .bad_records import with_errors
+from .layout import REFUSALS, TEXT_KEYS, Fields, Layout, column_of, refusals_of
+from .partitions import unfit_for_partitions
+from .store import Store
+from .widening import renamed, with_same_columns
+
+
+class Growth(NamedTuple):
+    """The layouts with the new fields of some records."""
+
+    best: Layout  # The table may have to be rewritten for it.
+    additive: Layout  # It only adds columns.
+    renamings: list[Renaming]
+
+
+class RowMisfit(NamedTuple):
+    row: int
+    part: Part
+    misfit: Misfit
+
+
+class LayoutReader:
+    """The reader of one sink. Call `use` first. Its methods raise ClientError."""
+
+    def __init__(self, client: TableClient, topic: Topic, store: Store, registry_url: str | None) -> None:
+        self._client, self._topic, self._store, self._registry_url = client, topic, store, registry_url
+        self._registry: SchemaRegistry | None = None
+        self._versions: dict[Part, tuple[SchemaId, ...]] = dict.fromkeys(PARTS, ())
+        self._schema_count = 0
+        self.layout = Layout()
+
+    def find_registry(self) -> SchemaRegistry | None:
+        self._registry = self._registry or self._client.registry(self._registry_url)
+        return self._registry
+
+    def use(self, layout: Layout) -> None:
+        self.layout = layout
+        self._decoders = {part: self._decoder(part) for part in PARTS}
+        self.table = TopicTable(self._client.session(), self._topic, keys=self._decoders["key"], values=self._decoders["value"])
+        self.empty = pa.table(_for_table(self.table.decoded(unpack([]))))
+        self._schema_count = 0
+
+    def _decoder(self, part: Part) -> Decoder:
+        fields = self.layout.fields_of(part)
+        if part == "key" and fields == Fields():
+            fields = TEXT_KEYS
+        registry = self.find_registry() if fields.has_schemas else None
+        if fields.has_schemas and registry is None:
+            raise ClientError(f"the records of {self._store.place} have schemas; name their registry with --registry")
+        codec = None if registry is None else registry.codec
+        origin = Origin(part, subject_of(self._topic.name, part), codec, self._versions[part], binary_format(fields.schema))
+        option = as_option if part == "value" else option_for_keys(as_option)
+        return Decoder(origin, fields.type, is_whole=fields.is_whole, declared=frozenset(fields.declared), option=option)
+
+    def first_layout(self, sample: Iterable[pa.RecordBatch], wanted: Wanted) -> Layout | None:
+        """Return the layout of a new table, or None if there is no record to choose it by."""
+        declared = wanted.resolve(self.find_registry)
+        surveys = self._surveys(Layout(), sample, declared)
+        if surveys is None:
+            return None
+        keys, values = (Fields().grown(survey, joins_names=self._store.JOINS_NAMES) for survey in surveys)
+        return Layout(keys, values, may_widen=True).declaring(declared)
+
+    def growth(self, raw: pa.RecordBatch, rows: pa.RecordBatch) -> Growth | None:
+        """Return None unless these records have errors, a new schema or the first key. Then decode them again."""
+        is_telling = rows[ERROR].is_valid()
+        if self.layout.keys == Fields():
+            is_telling = pa.array(np.asarray(is_telling) | np.asarray(raw["key"].is_valid()))
+        schema_count = sum(decoder.schema_count for decoder in self._decoders.values())
+        if not is_telling.true_count and schema_count == self._schema_count:
+            return None
+        self._schema_count = schema_count
+        telling = pa.concat_batches([raw[:1], self._first_with_schemas(raw), raw.filter(is_telling)])
+        versions = dict(self._versions)
+        surveys = self._surveys(self.layout, [telling], Declared(schema=self.layout.values.schema))
+        assert surveys is not None
+        if versions != self._versions:
+            self.use(self.layout)
+        return self._growth(telling, *surveys)
+
+    def _first_with_schemas(self, raw: pa.RecordBatch) -> pa.RecordBatch:
+        """A survey asks for the versions of a subject only if a record names a schema."""
+        rows = {row for decoder in self._decoders.values() if (row := decoder.first_with_schema(raw)) is not None}
+        return raw.take(pa.array(sorted(rows - {0}), pa.int64()))
+
+    def _growth(self, raw: pa.RecordBatch, key_survey: Survey, value_survey: Survey) -> Growth:
+        def grown(fields: Fields, survey: Survey) -> Fields:
+            return fields.grown_in_order(survey, raw, joins_names=self._store.JOINS_NAMES)
+
+        old = self.layout
+        keys, values = grown(old.keys, key_survey), grown(old.values, value_survey)
+        additive_keys = with_same_columns(old.keys, keys) if old.keys != Fields() else keys.in_text_column()
+        additive = old._replace(keys=additive_keys, values=with_same_columns(old.values, values))
+        renamings = [each for each in value_survey.renamings() if renamed(old.values, [each]) != old.values]
+        if renamings:
+            values = grown(renamed(old.values, value_survey.renamings()), value_survey)
+        return Growth(old._replace(keys=keys, values=values), additive, renamings)
+
+    def _surveys(self, layout: Layout, sample: Iterable[pa.RecordBatch], declared: Declared) -> tuple[Survey, Survey] | None:
+        """Return the surveys of the keys and the values of these records, or None if there are no records."""
+        is_named = self._registry_url is not None or layout.keys.has_schemas
+        keys, values = self._client.surveys(self._topic, self.find_registry, is_named=is_named)
+        keys.is_structured, values.is_structured = layout.keys.is_structured, layout.values.is_structured
+        keys.has_text_times = values.has_text_times = True
+        values.declare(declared.of_values())
+        count = 0
+        for raw in sample:
+            values.add(raw)
+            keys.add(raw)
+            count += len(raw)
+        if values.lacks_schemas and layout.values == Fields() and self._registry_url != NO_REGISTRY:
+            problem = f"{self._topic.name}: the values seem to have a schema that no registry has"
+            raise ClientError(f"{problem}; name their registry with --registry, or keep them as bytes with --registry {NO_REGISTRY}")
+        for part, survey in zip(PARTS, (keys, values), strict=True):
+            self._versions[part] = survey.versions or self._versions[part]
+        return (keys, values) if count else None
+
+    def misfits(self, raw: pa.RecordBatch, rows: pa.RecordBatch) -> Iterator[RowMisfit]:
+        """Yield the values of these records that another type would hold, unless their type is declared."""
+        indexes = np.flatnonzero(rows[ERROR].is_valid())
+        for part, decoder in self._decoders.items() if len(indexes) else ():
+            declared = frozenset(self.layout.fields_of(part).declared)
+            _, reasons = decoder.decode(raw.take(indexes))
+            for index, reason in sorted(reasons.items()):
+                if isinstance(reason, Misfit) and not covers(declared, reason.place):
+                    yield RowMisfit(int(indexes[index]), part, reason)
+
+    def sorted_out(self, rows: pa.RecordBatch) -> tuple[pa.RecordBatch, pa.RecordBatch]:
+        """Give an error to the rows that the table can't hold. Return all rows, and the good ones in the table's types."""
+        rows = with_errors(rows, unfit_for_partitions(rows, self.layout.partition_by, null_texts=self._store.NULL_PARTITIONS))
+        try:
+            return rows, _for_table(rows)
+        except REFUSALS:
+            for name in rows.schema.names:
+                refusals = refusals_of(rows[name]).items()
+                rows = with_errors(rows, {row: f"the column {name} can't hold the value: {problem}" for row, problem in refusals})
+            return rows, _for_table(rows)
+
+
+def _for_table(rows: pa.RecordBatch) -> pa.RecordBatch:
+    """Return the rows without an error, in the types of the table. Raises one of REFUSALS."""
+    if rows[ERROR].null_count < len(rows):
+        rows = rows.filter(rows[ERROR].is_null())
+    names = [field.name for field in rows.schema if field.type != UNKNOWN and field.name not in (ERROR, RAW_KEY, RAW_VALUE)]
+    return pa.record_batch([rows[name] if name == PARTITION else column_of(rows[name]) for name in names], names)

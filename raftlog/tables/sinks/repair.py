@@ -1,0 +1,85 @@
+"""Moves bad records into the main table, exactly once.
+
+No commit covers both tables. So each keeps the number of repaired records:
+- the main table raises its number in the commit that adds them, which fails if another repair was faster;
+- the table of bad records takes that number in the commit that removes them.
+If the first number is higher, a repair has not ended, and its records are in both tables.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from ..columns import OFFSET, PARTITION, TIMESTAMP
+from .bad_records import records_of
+from .store import TOPIC_ID, Store
+
+IDENTITY: Final = (PARTITION, OFFSET, TIMESTAMP)  # The time tells the rows of a topic from those of an earlier one with its name.
+
+
+class Repair:
+    """The table of bad records during one repair. Both tables must be loaded. The methods raise ClientError and Overtaken."""
+
+    def __init__(self, main: Store, errors: Store, topic_id: str) -> None:
+        self._main, self._errors, self._topic_id = main, errors, topic_id
+
+    def finish_earlier(self) -> None:
+        """Remove the bad records that an interrupted repair has added to the main table."""
+        assert self._main.state is not None and self._errors.state is not None
+        if self._main.state.repaired_count == self._errors.state.repaired_count:
+            return
+        bad = [_identities(rows) for rows in self._rows([*IDENTITY, TOPIC_ID])]
+        parts = map(_identities, self._main.tables(IDENTITY) if bad else ())
+        added = [rows.join(pa.concat_tables(bad), list(IDENTITY), join_type="left semi") for rows in parts]
+        self.remove(added)
+
+    def records(self) -> Iterator[pa.RecordBatch]:
+        """Yield the bad records of this topic. Those beyond the main table's offsets wait, because a sink would read them again."""
+        assert self._main.state is not None
+        ends = dict(self._main.state.offsets)
+        for rows in self._rows(None):
+            partitions = rows[PARTITION].to_pylist()
+            is_behind = rows[OFFSET].to_numpy() < np.array([ends.get(partition, 0) for partition in partitions])
+            yield records_of(rows.filter(is_behind))
+
+    def remove(self, added: Sequence[pa.Table]) -> None:
+        """Remove the records with these partitions and offsets, after the main table has committed them."""
+        main, errors = self._main.state, self._errors.state
+        assert main is not None and errors is not None
+        if main.repaired_count == errors.repaired_count:
+            return
+        offsets = _offsets_by_partition(added)
+        partition_column = self._errors.column_name(PARTITION)
+
+        def without_added(rows: pa.Table) -> pa.Table:
+            is_added = np.zeros(len(rows), bool)
+            for partition, each in offsets.items():
+                is_added |= (rows[partition_column].to_numpy() == partition) & np.isin(rows[OFFSET].to_numpy(), each)
+            return rows.filter(~(is_added & pc.equal(rows[TOPIC_ID], self._topic_id).to_numpy()))
+
+        self._errors.rewrite(errors._replace(topic_id=self._topic_id, repaired_count=main.repaired_count), without_added)
+
+    def _rows(self, columns: Sequence[str] | None) -> Iterator[pa.Table]:
+        names = {self._errors.column_name(PARTITION): PARTITION}
+        for rows in self._errors.tables(columns):
+            if len(own := rows.filter(pc.equal(rows[TOPIC_ID], self._topic_id))):
+                yield own.rename_columns(names)
+
+
+def _identities(rows: pa.Table) -> pa.Table:
+    """A join matches no nulls, and a record may have no time."""
+    columns = rows.columns[: len(IDENTITY)]
+    return pa.table([column.cast(pa.int64()).fill_null(-1) for column in columns], list(IDENTITY))
+
+
+def _offsets_by_partition(added: Sequence[pa.Table]) -> dict[int, np.ndarray]:
+    if not added:
+        return {}
+    rows = pa.concat_tables(added)
+    partitions, offsets = rows[PARTITION].to_numpy(), rows[OFFSET].to_numpy()
+    return {partition: offsets[partitions == partition] for partition in np.unique(partitions).tolist()}

@@ -1,0 +1,67 @@
+"""Widens the columns of a young table, so that its first few records do not decide their types."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+import pyarrow as pa
+from msgspec import Raw
+from pyarrow import types
+
+from ..formats.evolution import Renaming
+from ..formats.misfits import Misfit
+from ..formats.places import covers, simple_types, type_at, with_type_at
+from ..formats.types import JSON, MIXED, UNKNOWN, Type, is_number
+from .layout import Fields, column_type
+
+
+def widened(fields: Fields, misfit: Misfit) -> Fields:
+    """Return the fields with a type that also holds this value, if there is one of the same kind."""
+    if covers(frozenset(fields.declared), misfit.place):
+        return fields
+    wider = _wider_type(type_at(fields.type, misfit.place), misfit)
+    return fields if wider is None else fields._replace(type=with_type_at(fields.type, misfit.place, wider))
+
+
+def _wider_type(current: Type, misfit: Misfit) -> Type | None:
+    """A column of numbers never becomes text."""
+    needed = misfit.needed
+    is_number_in_json = type(misfit.value) in (int, Raw)
+    if current == pa.string() and not misfit.is_evolved:
+        return MIXED if is_number_in_json or type(misfit.value) is bool else None
+    if is_number(needed) and (types.is_integer(current) or types.is_decimal(current)):
+        return needed if misfit.is_evolved or is_number_in_json else None
+    if not misfit.is_evolved or current == UNKNOWN:
+        return None
+    is_same_kind = (
+        (current == pa.string() and needed in (pa.binary(), MIXED))
+        or (current == pa.bool_() and is_number(needed))
+        or (types.is_timestamp(current) and types.is_timestamp(needed))
+        or (types.is_list(needed) and not types.is_list(current))
+    )
+    return needed if is_same_kind else None
+
+
+def renamed(fields: Fields, renamings: Iterable[Renaming]) -> Fields:
+    """Give fields the names that a later schema has for them, unless those are taken."""
+    kind = fields.type
+    for outer, old, new in renamings:
+        struct = type_at(kind, outer)
+        if not types.is_struct(struct) or old not in struct.names:
+            continue
+        is_taken = new.lower() in (name.lower() for name in struct.names if name != old)
+        is_declared = any(place[: len(outer) + 1] == (*outer, old) for place in fields.declared)
+        if not is_taken and not is_declared:
+            struct = pa.struct([field.with_name(new) if field.name == old else field for field in struct])
+            kind = with_type_at(kind, outer, struct)
+    return fields._replace(type=kind)
+
+
+def with_same_columns(old: Fields, new: Fields) -> Fields:
+    """Return the new fields for a table that can't be rewritten. Lists that were always empty have strings, and keep them."""
+    kind = new.type
+    for place, before in simple_types(old.type):
+        after = type_at(kind, place)
+        if before == UNKNOWN and len(place) > 1 and column_type(after) != pa.string():
+            kind = with_type_at(kind, place, JSON if types.is_nested(after) else MIXED)
+    return new._replace(type=kind)

@@ -1,0 +1,102 @@
+"""After changes that the registry accepts, old and new records are rows of one table: in `read`, in SQL and in both sinks."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Callable
+from pathlib import Path
+from random import Random
+from typing import Any
+
+import pyarrow as pa
+import pyarrow.parquet as pq
+import pytest
+
+from raftlog import Admin, ClientError
+from raftlog.records.codec import Codec
+from tests.in_process import run_here
+from tests.seeds import seeds
+from tests.tables.evolving_schemas import Avro, Dialect, Fields, JsonSchema, Protobuf, meaning_of
+from tests.tables.lakes import FORMATS, Lake
+from tests.tables.test_read import fields_of, read
+
+pytestmark = pytest.mark.filterwarnings("error::RuntimeWarning")
+VERSIONS = 5
+
+
+def check_record(cells: dict[str, Any], value: dict[int, Any], newest: Fields, default: Callable[[Any], Any] | None) -> None:
+    """Compare the fields of the newest version. Without `default`, those that the record lacks are not compared."""
+    for field in newest:
+        if field.number not in value and default is None:
+            continue
+        wanted, found = value[field.number] if field.number in value else default and default(field), cells[field.name]
+        if field.is_list and wanted is not None:
+            pairs = list(zip(found, wanted if isinstance(wanted, list) else [wanted], strict=True))
+        else:
+            pairs = [(found, wanted)]
+        for cell, one in pairs:
+            if field.kind == "record" and one is not None:
+                check_record(cell, one, field.fields, default)
+            elif default is None and cell == str(one):  # The sink has stopped at numbers for a column of an enum, and advised text.
+                assert field.kind in Protobuf.VARINTS
+            else:
+                assert meaning_of(cell) == one, (field, cells, value)
+
+
+def check_table(table: pa.Table, values: list[dict[int, Any]], newest: Fields, default: Callable[[Any], Any] | None) -> None:
+    for cells, value in zip(table.to_pylist(), values, strict=True):
+        check_record(cells, value, newest, default)
+
+
+def sink_with_advice(lake: Lake, topic: str) -> None:
+    """Where the table can't follow, the sink must stop and name a declaration with which it continues."""
+    declared: list[str] = []
+    while True:
+        try:
+            lake.sink(topic, *declared)
+            return
+        except AssertionError as failure:
+            advice = re.search(r"stopped before .* --types \W*([\w.\[\]]+=[\w(),<>]+)\W* would hold it", str(failure))
+            assert advice is not None and advice[1] not in declared, failure
+            declared = ["--types", advice[1]]
+
+
+@pytest.mark.parametrize("seed", seeds(40, short=1, long=6))
+@pytest.mark.parametrize("kind", [Avro, Protobuf, JsonSchema])
+def test_all_versions_are_rows_of_one_table(kind: type[Dialect], seed: int, topic_with: Callable[..., str], admin: Admin, tmp_path: Path) -> None:
+    dialect, topic = kind(Random(seed)), topic_with()
+    schema, lakes = tmp_path / f"row.{kind.SUFFIX}", [Lake(form, tmp_path / form / "rows") for form in FORMATS]
+    newest = fields = dialect.first()
+    values: list[dict[int, Any]] = []
+    while len(values) < 2 * VERSIONS:
+        new = [dialect.value(fields), dialect.value(fields)]
+        schema.write_text(dialect.text(fields))
+        try:
+            admin.produce(topic, [json.dumps(dialect.record(fields, value)) for value in new], registry="local", schema=schema)
+        except ClientError as refusal:
+            assert "incompatible" in str(refusal)
+        else:
+            newest, values = fields, values + new
+            for lake in lakes:
+                sink_with_advice(lake, topic)
+        fields = dialect.changed(dialect.changed(dialect.changed(newest)))
+    check_table(read(topic), values, newest, dialect.default)
+    assert "do not fit" not in run_here("sql", f"from {topic}", "--output", str(tmp_path / "rows.parquet"))[1]
+    check_table(pq.read_table(tmp_path / "rows.parquet"), values, newest, dialect.default)
+    for lake in lakes:
+        assert not lake.errors.path.exists()
+        check_table(lake.read(), values, newest, None)
+
+
+def test_aliases_and_defaults_stay_on_the_fast_path(
+    topic_with: Callable[..., str], admin: Admin, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    topic, schema = topic_with(), tmp_path / "row.avsc"
+    first = [{"name": "a", "type": "int"}, {"name": "b", "type": "string"}]
+    second = [{"name": "c", "type": "long", "aliases": ["a"]}, {"name": "d", "type": {"type": "map", "values": "int"}, "default": {"k": 1}}]
+    for fields, value in ((first, '{"a": 1, "b": "x"}'), (second, '{"c": 2, "d": {}}')):
+        schema.write_text(json.dumps({"type": "record", "name": "Row", "fields": fields}))
+        admin.produce(topic, [value], registry="local", schema=schema)
+    monkeypatch.delattr(Codec, "decode")
+    assert fields_of(read(topic)).to_pydict() == {"c": [1, 2], "d": [[("k", 1)], []], "b": ["x", None]}
