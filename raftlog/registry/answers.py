@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections import defaultdict
 from collections.abc import Generator, Iterable, Mapping, Sequence
 from typing import Any, Final
@@ -18,13 +19,15 @@ from raftlog.registry.permissions import Permissions, Right
 from raftlog.registry.question import Question, context_named, number_of, version_of
 from raftlog.registry.records import CONFIG, MODE, StoredSchema
 from raftlog.registry.registry import SchemaRegistry
-from raftlog.registry.settings import IMPORT, LEVEL, MODES, behind_alias, checked_changes, config_of, mode_of
+from raftlog.registry.settings import IMPORT, LEVEL, MODES, behind_alias, checked_changes, config_of, mode_of, unknown_settings
 from raftlog.registry.state import State, referred
 from raftlog.slices import in_slices
 
 API_VERSION: Final = "8.3.0"  # We answer as this version of Confluent's registry does.
 SLICE_BYTES: Final = 100_000
 SLICE_SCHEMAS: Final = 100
+
+_log = logging.getLogger(__name__)
 
 
 class Answer:
@@ -85,6 +88,8 @@ class Answer:
                 return None
             case ["GET", "v1", "metadata", "id"]:
                 return {"scope": {"path": [], "clusters": {"kafka-cluster": registry.cluster_id, "schema-registry-cluster": "schema-registry"}}}
+            case ["GET", "v1", "metadata", "deployment"]:
+                return {"attributes": []}
             case ["GET", "v1", "metadata", "version"]:
                 return {"version": API_VERSION, "commitId": "raftlog"}
         is_known = any(part in ("subjects", "schemas", "compatibility", "contexts", "config", "mode") for part in question.path[:1])
@@ -271,7 +276,10 @@ class Answer:
     async def _set_config(self, scope: str | None) -> dict[str, Any]:
         if scope is not None and not is_valid(scope):
             raise errors.invalid_subject(scope)
-        changes = checked_changes(scope, await self._question.settings())
+        given = await self._question.settings()
+        changes = checked_changes(given)
+        if unknown := unknown_settings(given):
+            _log.warning("ignored the unknown setting %r in the config of %r", unknown[0][:100], scope or DEFAULT_CONTEXT)
         changed = dict(await self._registry.set_config(scope, changes))
         return {"compatibility": changed.pop(LEVEL), **changed} if LEVEL in changes else changed
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import base64
 import json
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from functools import cached_property, partial
 from typing import Any, Final, NamedTuple
 
@@ -103,6 +103,8 @@ class Candidate:
     def registered(self) -> StoredSchema | None:
         """Return the version that makes a new one needless."""
         new = self.new
+        if new.id is None and new.version not in (None, LATEST):
+            return None  # The client asks for a new version with this number. Only an import may be repeated.
         versions = self.living[-1:] if new.version == LATEST or not self._has_text else self.living
         versions = [one for one in versions if new.id in (None, one.id) and new.version in (None, LATEST, one.version)]
         is_as_given = self._has_text and not any(self.config.get(name) for name in DEFAULTS)
@@ -116,15 +118,29 @@ class Candidate:
         may_fold = may_fold and self.new.kind == PROTOBUF and (self._folds_maps or MAP_ENTRY not in self.new.text)
         places = self._places(self.sent)
         fitting = [one for one in reversed(versions) if one.kind == self.new.kind and (not places or self._places(one) == places)]
-        for number, contract in enumerate(contracts):
-            if contract not in contracts[:number]:
-                alike = [one for one in fitting if contract.finds(contract_of(one), one.version)]
-                found = self._same(alike)
-                if found is None and may_fold:
-                    found = self._same([one for one in alike if "map<" in one.schema and MAP_ENTRY not in one.schema], folded=True)
-                if found is not None:
-                    return found
+        for alike in self._by_preference(fitting, contracts):
+            found = self._same(alike)
+            if found is None and may_fold:
+                found = self._same([one for one in alike if "map<" in one.schema and MAP_ENTRY not in one.schema], folded=True)
+            if found is not None:
+                return found
         return None
+
+    def _by_preference(self, versions: Sequence[StoredSchema], contracts: Sequence[Contract]) -> Iterator[list[StoredSchema]]:
+        """Yield the versions that have one of the contracts in groups, the best matches first."""
+        last_resort: list[StoredSchema] = []
+        for number, contract in enumerate(contracts):
+            if contract in contracts[:number]:
+                continue
+            alike = [one for one in versions if contract.finds(contract_of(one), one.version)]
+            if self.new.rule_set is None and contract != self._inherited:
+                # An empty rule set is not the same as none. The client gets the inherited rules first.
+                last_resort += [one for one in alike if _has_empty_rules(one)]
+                alike = [one for one in alike if not _has_empty_rules(one)]
+            is_numbered = VERSION_PROPERTY in contract.properties
+            yield [one for one in alike if _is_numbered(one) == is_numbered]
+            yield [one for one in alike if _is_numbered(one) != is_numbered]
+        yield last_resort
 
     def _places(self, schema: StoredSchema) -> set[tuple[str, tuple[str, int]]]:
         return {(one.name, referred(self._subject, one)) for one in schema.needs}
@@ -164,7 +180,9 @@ class Candidate:
         if self.mode != IMPORT and (self.new.version is not None or has_version):
             contract = contract.with_version(version)
         text = self._parser.text(self._source, normalize=self._normalize, is_new=self._is_validated)
-        return structs.replace(self.sent, version=version, schema=text, metadata=contract.metadata or UNSET, rule_set=contract.rule_set or UNSET)
+        no_rules: Any = UNSET if self.new.rule_set is None else {}
+        metadata, rule_set = contract.metadata or UNSET, contract.rule_set or no_rules
+        return structs.replace(self.sent, version=version, schema=text, metadata=metadata, rule_set=rule_set)
 
     @property
     def _parents(self) -> list[StoredSchema]:
@@ -204,6 +222,15 @@ class Candidate:
 
 def contract_of(schema: StoredSchema) -> Contract:
     return Contract(schema.metadata or None, schema.rule_set or None)
+
+
+def _has_empty_rules(schema: StoredSchema) -> bool:
+    """True if the version was registered with a rule set that has no rules."""
+    return isinstance(schema.rule_set, dict) and contract_of(schema).canonical().rule_set is None
+
+
+def _is_numbered(schema: StoredSchema) -> bool:
+    return VERSION_PROPERTY in contract_of(schema).properties
 
 
 def _field_names(kind: str, parsed: ParsedSchema) -> set[str]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Sequence
 from typing import Annotated, Any, Final, TypeVar
 from urllib.parse import unquote
@@ -119,7 +120,18 @@ class Question:
             raise RegistryError(errors.BAD_REQUEST, "The request ended before its body") from None
         if size_bytes > size_bytes_max:
             raise RegistryError(errors.SCHEMA_TOO_LARGE, f"The request has more than {size_bytes_max / 1024**2:g} MB")
+        return _in_utf_8(content)
+
+
+def _in_utf_8(content: bytearray) -> bytearray:
+    """JSON may also be in UTF-16 or UTF-32. Its first bytes tell, whatever the header Content-Type says."""
+    encoding = json.detect_encoding(bytes(content[:4]))
+    if encoding == "utf-8":
         return content
+    try:
+        return bytearray(content.decode(encoding), "utf-8")
+    except UnicodeError as error:
+        raise RegistryError(errors.BAD_REQUEST, f"The request is not valid JSON: {error}") from None
 
 
 def _part(raw: Raw, kind: Any, name: str) -> Any:

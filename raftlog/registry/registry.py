@@ -315,7 +315,9 @@ def _decide_add(state: State, wanted: StoredSchema, candidate: Candidate) -> Dec
     for other in state.places(context, stored.id)[:1]:
         if (other.kind, other.needs, contract_of(other).canonical()) != (wanted.kind, wanted.needs, contract_of(wanted)) or other.schema not in texts:
             raise RegistryError(errors.NOT_PERMITTED, f"Overwrite new schema with id {stored.id} in context {context} is not permitted.")
-        stored = structs.replace(stored, schema=other.schema, metadata=other.metadata, rule_set=other.rule_set)  # An id has one GUID.
+        # An id has one GUID. An empty rule set is no part of that, so each version keeps its own.
+        rule_set = other.rule_set or stored.rule_set
+        stored = structs.replace(stored, schema=other.schema, metadata=other.metadata, rule_set=rule_set)
     records: list[tuple[Key, Value]] = [(Key(SCHEMA, subject, stored.version), stored)]
     if context not in state.contexts:
         records.insert(0, (Key(CONTEXT, context=context), {"tenant": "default", "context": context}))

@@ -22,7 +22,7 @@ MODES: Final = ("READWRITE", "READONLY", OVERRIDE, IMPORT)
 POLICIES: Final = ("STRICT",)  # Confluent also has LENIENT and LOGICAL.
 DEFAULTS: Final = ("defaultMetadata", "overrideMetadata", "defaultRuleSet", "overrideRuleSet")
 
-# The type of each setting, and what else is checked. All of them have an effect.
+# The type of each setting, and what else is checked. All of them have an effect, but `alias` only for a subject.
 SETTINGS: Final[Mapping[str, tuple[type, Callable[[Any], None] | None]]] = {
     LEVEL: (str, None),
     "compatibilityPolicy": (str, None),
@@ -41,21 +41,29 @@ TYPES: Final = {str: "a string", bool: "true or false", dict: "an object"}
 MISSING: Final = {"validateRules": "this registry stores rules, and does not check them", "aliasForDeks": "this registry has no encryption keys"}
 
 
-def checked_changes(subject: str | None, given: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the changes of a request as they are stored. None removes a setting. Raises RegistryError."""
+def unknown_settings(given: Mapping[str, Any]) -> list[str]:
+    """Return the settings of a request that ask for something that this registry does not have."""
+    others = (name for name in given if name not in SETTINGS and name != "compatibility")
+    return [name for name in others if given[name] is not None and (name not in MISSING or given[name])]
+
+
+def checked_changes(given: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the changes of a request as they are stored. None removes a setting. Raises RegistryError.
+
+    Unknown settings are left out, as in Confluent's registry. A request that has only such settings is refused.
+    """
+    unknown = unknown_settings(given)
+    if unknown and len(unknown) == sum(value is not None for value in given.values()):
+        reason = MISSING.get(unknown[0], f"known are compatibility, {', '.join(SETTINGS)}")
+        raise RegistryError(errors.INVALID_ENTITY, f"The setting {unknown[0]!r} would have no effect: {reason}")
     changes: dict[str, Any] = {}
     for name, value in given.items():
         if name not in SETTINGS and name != "compatibility":
-            if value is not None and (name not in MISSING or value):
-                reason = MISSING.get(name, f"known are compatibility, {', '.join(SETTINGS)}")
-                raise RegistryError(errors.INVALID_ENTITY, f"The setting {name!r} would have no effect: {reason}")
             changes[name] = None  # Earlier releases stored any name.
         elif name not in ("compatibility", LEVEL):
             changes[name] = None if value is None else _checked(name, value)
         elif value is not None and (name == "compatibility" or LEVEL not in changes):  # Some clients send null for "unchanged".
             changes[LEVEL] = _checked(LEVEL, value)
-    if changes.get("alias") and is_context(subject):
-        raise RegistryError(errors.INVALID_ENTITY, "The setting 'alias' would have no effect: only a subject can be an alias")
     return changes
 
 

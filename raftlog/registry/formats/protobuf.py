@@ -8,6 +8,7 @@ from __future__ import annotations
 import base64
 import hashlib
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from typing import Final
 
 from google.protobuf.descriptor_pb2 import FileDescriptorProto
@@ -18,7 +19,7 @@ from raftlog.registry.formats import FOLDED, ParsedSchema
 from raftlog.registry.formats.limits import Work, checked_size, quoted, refusing_deep_nesting
 from raftlog.registry.formats.protobuf_changes import problems
 from raftlog.registry.formats.protobuf_imports import file_defining, well_known
-from raftlog.registry.formats.protobuf_names import Names, check_compiled, check_maps, check_new
+from raftlog.registry.formats.protobuf_names import Names, check_compiled, check_maps, check_new, resolve
 from raftlog.registry.formats.protobuf_options import Options, pool_of
 from raftlog.registry.formats.protobuf_parser import parse_file
 from raftlog.registry.formats.protobuf_text import Writer
@@ -105,7 +106,7 @@ class _Linked:
         main = loader.load(text)
         self.is_compiled = not any(file is main for file in loader.parsed)
         self._names, self._maps = loader.names(), loader.maps
-        forgotten = dict.fromkeys(filter(None, map(file_defining, self._names.unknown(main))))
+        forgotten = dict.fromkeys(loader.files_defining(list(self._names.unknown(main))))
         if not forgotten.keys() <= loader.files.keys():
             main.dependency.extend(name for name in forgotten if name not in loader.files)
             loader.add(main)
@@ -170,6 +171,27 @@ class _Loader:
                 path[needed] = (found, iter(found.dependency))
             elif self._is_strict and file is main:
                 raise ValueError(f"import {quoted(needed)}: File not found. It must be in `references`, unless it is one of the well-known files")
+
+    def files_defining(self, unknown: Sequence[tuple[str, str]]) -> Iterator[str]:
+        """Yield the files that define these names in their scopes. Confluent's registry needs no import of them."""
+        files_by_type = self._types_not_imported() if unknown else {}
+        for name, scope in unknown:
+            full_name = resolve(name, scope, files_by_type)
+            file = file_defining(name) if full_name is None else files_by_type[full_name]
+            if file is not None:
+                yield file
+
+    def _types_not_imported(self) -> dict[str, str]:
+        """Return the reference that defines each type, among those that no file imports."""
+        found: dict[str, str] = {}
+        for reference, text in self._references.items():
+            if reference not in self.files:
+                names = Names()
+                with suppress(ValueError):  # A damaged reference matters only if it is needed.
+                    names.define(_Loader({}, is_strict=False)._read(text, reference))
+                for name in names.types:
+                    found.setdefault(name, reference)
+        return found
 
     def names(self) -> Names:
         found = Names()

@@ -69,13 +69,11 @@ class Names:
             for one in owner.extension:
                 self.extensions[self._new_name(scope, one.name)] = file.name
 
-    def unknown(self, file: FileDescriptorProto) -> Iterator[str]:
-        """Yield the names that a file uses with a package, and that mean no type."""
-        for scope, owner in scopes_of(file):
-            for field in (*(() if owner is file else owner.field), *owner.extension):
-                yield from (
-                    name for name in (field.type_name, field.extendee) if "." in name and resolve(self._counted(name), scope, self.types) is None
-                )
+    def unknown(self, file: FileDescriptorProto) -> Iterator[tuple[str, str]]:
+        """Yield the names that a file uses and that mean no type, each with its scope."""
+        for name, scope in _used_names(file):
+            if resolve(self._counted(name), scope, self.types) is None:
+                yield name, scope
 
     def link(self, file: FileDescriptorProto, *, is_strict: bool) -> None:
         """Replace the names of types by their full names. If not `is_strict`, an unknown name is taken for a message."""
@@ -105,7 +103,7 @@ class Names:
     def _full(self, name: str, scope: str, *, is_strict: bool) -> str:
         found = resolve(self._counted(name), scope, self.types) if _is_name(name) else None
         if found is None and (is_strict or not _is_name(name)):
-            raise ValueError(f"{quoted(name)} in {scope or 'the file'} is not defined; other schemas must be imported, and in `references`")
+            raise ValueError(f"{quoted(name)} in {scope or 'the file'} is not defined; the schema that defines it must be in `references`")
         return f".{self._counted(found or name.removeprefix('.'))}"
 
     def _counted(self, name: str) -> str:
@@ -115,6 +113,17 @@ class Names:
         if self._bytes > NAMES_BYTES_MAX:
             raise TooLarge(f"the full names of the types and their uses have more than {NAMES_BYTES_MAX:,} bytes")
         return name
+
+
+def _used_names(file: FileDescriptorProto) -> Iterator[tuple[str, str]]:
+    """Yield each name of a type in a file, with its scope."""
+    for scope, owner in scopes_of(file):
+        for field in (*(() if owner is file else owner.field), *owner.extension):
+            yield from ((name, scope) for name in (field.type_name, field.extendee) if name)
+    for service in file.service:
+        for method in service.method:
+            yield method.input_type, file.package
+            yield method.output_type, file.package
 
 
 def check_compiled(file: FileDescriptorProto) -> None:

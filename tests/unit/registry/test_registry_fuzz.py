@@ -134,6 +134,7 @@ def fuzz(cluster: Cluster, seed: int, count: int) -> Counter[int]:
                 # These ask for another version: with its number, or with a reference to the newest one, which may be in the same subject.
                 marks = (f'"confluent:version": "{answer["version"] + 1}"', '"version": -1}]')
                 is_new = any(mark.encode() in (body or b"") for mark in marks)
+                is_new |= json.loads(body or b"{}").get("version") == answer["version"]  # A repetition is refused.
                 assert is_new or ask(connection, method, path, body)[1].get("version") == answer["version"], (seed, path, body, answer)
                 assert ask(connection, "GET", f"/schemas/guids/{answer['guid']}")[0] == 200, (seed, path, body, answer)
 

@@ -177,7 +177,46 @@ def test_metadata_is_inherited(ask: Client) -> None:
 def test_the_version_minus_one_makes_an_old_schema_the_newest(ask: Client) -> None:
     assert [ask.register("a", FIRST), ask.register("a", SECOND), *(ask.register("a", FIRST, version=-1) for _ in range(2))] == [1, 2, 3, 3]
     assert ask("GET", "/subjects/a/versions/3")["metadata"] == {"properties": {"confluent:version": "3"}}
-    assert [ask.register("a", SECOND, version=9), ask.register("a", SECOND, version=4), ask.register("a", SECOND)] == [42201, 4, 4]
+    assert [ask.register("a", SECOND, version=9), ask.register("a", SECOND, version=4), ask.register("a", SECOND)] == [42201, 4, 2]
+
+
+def test_a_look_up_prefers_the_version_that_is_exactly_the_request(ask: Client) -> None:
+    assert [ask.register("a", FIRST), ask.register("a", FIRST, version=2), ask.register("a", FIRST, version=2)] == [1, 2, 42201]
+    numbered = {"properties": {"confluent:version": "2"}}
+    assert ask("POST", "/subjects/a", {"schema": FIRST})["version"] == 1
+    assert ask("POST", "/subjects/a", {"schema": FIRST, "metadata": numbered})["version"] == 2
+    ask("DELETE", "/subjects/a/versions/1")
+    assert ask("POST", "/subjects/a", {"schema": FIRST})["version"] == 2
+
+
+def test_a_serializer_gets_the_rules_that_follow_an_empty_rule_set(ask: Client) -> None:
+    def version_in(subject: str, **more: Any) -> Any:
+        return ask("POST", f"/subjects/{subject}", {"schema": FIRST, **more})["version"]
+
+    ask.register("none", FIRST)
+    ask.register("empty", FIRST, ruleSet={"domainRules": []})
+    assert version_in("empty") == 1
+    for subject in ("none", "empty"):
+        ask("POST", f"/subjects/{subject}/versions", {"ruleSet": {"domainRules": [{"name": "named", "type": "CEL"}]}})
+    assert [version_in("none"), version_in("empty"), version_in("empty", ruleSet={})] == [1, 2, 1]
+    assert ask.register("empty", FIRST) == ask("GET", "/subjects/empty/versions/2")["id"]
+
+
+def test_a_protobuf_reference_needs_no_import(ask: Client) -> None:
+    ask.register("line", 'syntax = "proto3"; package shop; message Line { string sku = 1; }', schemaType="PROTOBUF")
+    cart = 'syntax = "proto3"; package shop; message Cart { map<string, Line> lines = 1; }'
+    more: dict[str, Any] = {"schemaType": "PROTOBUF", "references": [{"name": "line.proto", "subject": "line", "version": 1}]}
+    assert [ask.register("cart", text, **more) for text in (cart, cart, cart.replace("Line", "Other"))] == [2, 2, 42201]
+    assert 'import "line.proto";' in ask("POST", "/subjects/cart", {"schema": cart, **more})["schema"]
+
+
+def test_what_the_tools_for_confluent_send_is_accepted(ask: Client) -> None:
+    assert ask("GET", "/v1/metadata/deployment") == {"attributes": []}
+    for encoding in ("utf-16", "utf-16-be", "utf-32", "utf-8-sig"):
+        assert ask("PUT", "/config/a", '{"compatibility": "FULL"}'.encode(encoding)) == {"compatibility": "FULL"}
+    assert ask("PUT", "/config/b", {"compatibility": "NONE", "validateRules": True, "owner": "x"}) == {"compatibility": "NONE"}
+    assert ask("PUT", "/config", {"compatibility": "FULL", "alias": "other"})["compatibility"] == "FULL"
+    assert ask.register("c", FIRST) == 1 and ask("GET", "/subjects") == ["c"]
 
 
 def test_a_wrong_version_in_the_metadata_adds_only_one_version(ask: Client) -> None:
@@ -267,7 +306,7 @@ def test_what_others_have_stored_breaks_nothing(started: Cluster, ask: Client) -
         ("PUT", "/config", {"compatability": "NONE"}, 422),
         ("PUT", "/config", {"normalize": "no"}, 422),
         ("PUT", "/config", {"validateRules": True}, 422),
-        ("PUT", "/config", {"alias": "a"}, 422),
+        ("PUT", "/config", b"\xff\xfe{\x00}", 400),
         ("PUT", "/config/a%0A", {"compatibility": "NONE"}, 42208),
         ("PUT", "/mode", {"mode": "FORWARD"}, 42204),
         ("GET", "/nothing", None, 404),
