@@ -16,10 +16,12 @@ class _Memory:
     """Whether this process was interrupted: an error that follows may come from that."""
 
     is_interrupted = False
+    must_end = False  # The signal was not that of Ctrl-C.
 
 
-def _interrupt(*_: object) -> None:
+def _interrupt(number: object = None, *_: object) -> None:
     _Memory.is_interrupted = True
+    _Memory.must_end |= number != signal.SIGINT
     raise KeyboardInterrupt
 
 
@@ -78,6 +80,12 @@ def check_interrupted() -> None:
     """Raise KeyboardInterrupt again if a signal has raised it before. Long work calls this regularly, because the first one may have been dropped."""
     if was_interrupted():
         raise KeyboardInterrupt from None
+
+
+def forget_ctrl_c() -> bool:
+    """Let a shell continue after Ctrl-C. Return False if another signal has asked the process to end."""
+    _Memory.is_interrupted = _Memory.must_end
+    return not _Memory.must_end
 
 
 def end_quietly_on_signals() -> None:

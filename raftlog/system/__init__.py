@@ -15,5 +15,6 @@ background.py       moves a command into the background       descriptors.py   t
 loops.py            event loops, and signals on them          clocks.py        clocks that no test has replaced
 sockets.py          binds, connects and passes sockets        namespaces.py    Linux's network namespaces
 terminal.py         standard input and output; log files      shells.py        commands for the user's shell
+line_editing.py     history and completion for typed lines
 linux_answers.py, windows_loop.py, windows_processes.py       parts of these that only one system can import
 """

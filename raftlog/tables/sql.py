@@ -9,6 +9,7 @@ from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import replace
 from datetime import datetime
+from pathlib import Path
 from threading import Lock
 from typing import Any, Final, NamedTuple
 
@@ -21,7 +22,7 @@ from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.client.progress import OnProgress
 from raftlog.records.reader import Events
 
-from . import SAMPLE_DEFAULT
+from . import SAMPLE_DEFAULT, sql_text
 from .client import TableClient
 from .columns import UNDECODED, distinct
 from .conditions import cut_for
@@ -29,12 +30,14 @@ from .confinement import check_node, confine
 from .duckdb_types import check_exportable, with_json
 from .query_thread import QueryThread
 from .scan import count_of
+from .sql_csv import csv_views
 from .table import Cut, Misfits, TopicTable, progress_of
 
 OFFLINE: Final = {"autoinstall_known_extensions": False, "autoload_known_extensions": False, "python_enable_replacements": False}
 RESULT_ROWS: Final = 8192  # The size of a batch of the result.
 WRONG_QUERY: Final = (duckdb.ParserException, duckdb.BinderException, duckdb.CatalogException)
 NO_TABLE: Final = re.compile(r"Catalog Error: Table with name (.+) does not exist!")
+NO_COLUMN: Final = re.compile(r"Binder Error: (Referenced column .* not found|.* does not have a column named|Could not find key)")
 NO_EXTENSION: Final = re.compile(r"(.* exists in the \w+ extension)\.\n")
 
 
@@ -49,13 +52,14 @@ def query(
     registry: str | None = None,
     sample: int = SAMPLE_DEFAULT,
     latest: Sequence[str] = (),
+    is_one_of_several: bool = False,
     confined_bytes: int | None = None,
 ) -> Iterator[pa.RecordBatchReader]:
     """Run one SELECT, and return its rows while they are computed. The topics in `latest` have only the last record of each key.
 
     The ends of all topics are fixed first, so a topic has the same rows wherever the query names it. Raises ClientError, and so do the rows.
     With `confined_bytes`, the query reads only topics, and DuckDB has that much memory. `check` is called for each batch, and several
-    times a second while DuckDB computes. It may raise to end the query.
+    times a second while DuckDB computes. It may raise to end the query. A query that `is_one_of_several` need not read the topics in `latest`.
     """
     scans = Scans(client, warn, progress)
     with ExitStack() as stack:
@@ -73,14 +77,19 @@ def query(
             _check_time_zone(database, warn)
             if confined_bytes is not None:
                 confine(database, memory_bytes_max=confined_bytes)
-            topics = client.topic_names()
-            names = _topics_among(_tables_in(database, text, topics, is_confined=confined_bytes is not None), topics)
+            topics = scans.topic_names = client.topic_names()
+            if sql_text.is_show_tables(text):
+                text = sql_text.select_of_names(sorted(topic for topic in topics if not topic.startswith("__")))
+            tables = _tables_in(database, text, topics, is_confined=confined_bytes is not None)
+            names = _topics_among(tables.names, topics)
+            text = _rewritten(database, text, tables, topics, Path(spill) if spill else None, warn)
             latest = [(_topics_among([[name]], topics) or [name])[0] for name in latest]
-            if unused := set(latest) - set(names):
+            if unused := set(latest) - set(topics if is_one_of_several else names):
                 raise InvalidArgument(f"the latest records of {min(unused)!r} are wanted, but the query reads no such topic")
             for topic in [client.find(name) for name in names]:
                 table = client.open(topic, scans, registry=registry, sample=sample)
                 database.register(topic.name, TopicDataset(table, scans, is_latest=topic.name in latest))
+                scans.is_sampled |= count_of(topic.offsets) > sample
             result = thread.compute(lambda: database.sql(text))
             check_exportable(result)
             sql_types = result.types
@@ -92,7 +101,7 @@ def query(
             rows.close()
 
         kinds = map(with_json, rows.schema.types, sql_types)
-        schema = pa.schema(zip(distinct(rows.schema.names), kinds, strict=True))
+        schema = pa.schema(zip(distinct(map(sql_text.as_written, rows.schema.names)), kinds, strict=True))
 
         def batches() -> Iterator[pa.RecordBatch]:
             with scans.own_errors():
@@ -111,17 +120,27 @@ def _check_time_zone(database: Any, warn: Callable[[str], None]) -> None:
         warn(f"times without a zone are in {zone}, because DuckDB does not know the local zone; set TZ to a name such as Europe/Berlin")
 
 
-def _tables_in(database: Any, text: str, topics: Sequence[str], *, is_confined: bool) -> list[list[str]]:
-    """Return the names of all tables and files in a query, split at the dots that are not in quotes. Raises InvalidArgument."""
-    found: list[list[str]] = []
+class Tables(NamedTuple):
+    """The tables and files of a query. Their names are split at the dots that are not in quotes. `starts` are their places in the text."""
+
+    names: list[list[str]]
+    starts: set[int]
+
+
+def _tables_in(database: Any, text: str, topics: Sequence[str], *, is_confined: bool) -> Tables:
+    """Raises InvalidArgument."""
+    found = Tables([], set())
 
     def note(node: dict[str, Any]) -> dict[str, Any]:
         if is_confined:
             check_node(node)
         if node.get("show_type") == "SHOW_SPECIAL":
-            raise InvalidArgument("SHOW does not know the topics; `raftlog topics list` has them")
+            raise InvalidArgument("only SHOW TABLES knows the topics, and only as a statement of its own")
         if node.get("type") == "BASE_TABLE":
-            found.append([part for part in (node["catalog_name"], node["schema_name"], node["table_name"]) if part])
+            found.names.append([part for part in (node["catalog_name"], node["schema_name"], node["table_name"]) if part])
+            found.starts.add(node.get("query_location", -1))
+        if node.get("type") == "TABLE_FUNCTION" and str(node["function"].get("function_name")).lower() == "query_table":
+            found.names.extend([name.strip('"')] for name in _words_in(node["function"]))
         return node
 
     try:
@@ -138,6 +157,30 @@ def _tables_in(database: Any, text: str, topics: Sequence[str], *, is_confined: 
     if count != 1 or parsed["error"]:
         raise InvalidArgument("the query must be one SELECT, DESCRIBE or SUMMARIZE; a PIVOT must list its values with IN")
     return found
+
+
+def _words_in(node: Any) -> Iterator[str]:
+    """Yield the strings and the names in a part of a parsed query."""
+    if isinstance(node, dict):
+        yield from node.get("column_names", ())
+        if node.get("kind") == "STRING":
+            yield node["text"]
+        node = list(node.values())
+    for inner in node if isinstance(node, list) else ():
+        yield from _words_in(inner)
+
+
+def _rewritten(database: Any, text: str, tables: Tables, topics: Sequence[str], folder: Path | None, warn: Callable[[str], None]) -> str:
+    """Return the query that DuckDB runs, and create what it uses. Without a `folder` for copies, it reads no files. Raises ClientError."""
+    tokens = sql_text.tokens_of(text)
+    edits = sql_text.header_edits(tokens)
+    if edits:
+        database.execute(sql_text.HEADER_MACRO).fetchall()
+    if folder is not None:
+        files = [".".join(parts) for parts in tables.names if not _topics_among([parts], topics)]
+        words = {token.name.lower() for token in tokens if not token.is_string and not token.text[0].isdecimal()}
+        edits += sql_text.table_edits(tokens, tables.starts, csv_views(database, files, words, folder, warn))
+    return sql_text.edited(text, edits)
 
 
 def _topics_among(tables: Sequence[Sequence[str]], topics: Sequence[str]) -> list[str]:
@@ -158,6 +201,8 @@ class Scans(Events):
 
     def __init__(self, client: TableClient, warn: Callable[[str], None], progress: OnProgress) -> None:
         self._client, self._warn, self._progress = client, warn, progress
+        self.topic_names: Sequence[str] = ()  # These two are for the advice in errors.
+        self.is_sampled = False  # A topic has more records than its sample.
         self._open: list[Generator[pa.RecordBatch]] = []
         self._misfits: list[Misfits] = []
         self._failure: BaseException | None = None
@@ -192,10 +237,15 @@ class Scans(Events):
             if self._failure is not None:
                 raise self._failure from None
             reason = str(error).partition("\n\nLINE ")[0]
-            if missing := NO_TABLE.match(reason):  # DuckDB would suggest one of its own tables.
+            missing = NO_TABLE.match(reason)
+            if missing and missing[1] in self.topic_names:
+                reason = f"the topic {missing[1]} must be named in the query itself, and not in a string"
+            elif missing:  # DuckDB would suggest one of its own tables.
                 reason = f"the topic {missing[1]} does not exist, or you may not see it; `raftlog topics list` shows the topics"
             elif missing := NO_EXTENSION.match(reason):  # DuckDB would advise INSTALL and LOAD.
                 reason = f"{missing[1]}; `raftlog sql` loads no extensions, so use DuckDB itself with raftlog.read"
+            elif NO_COLUMN.match(reason) and self.is_sampled:
+                reason += "\nIf only few records have this field, the sample may have missed it: raise --sample."
             raise (InvalidArgument if isinstance(error, WRONG_QUERY) else ClientError)(reason) from None
 
     def start(self, table: TopicTable, columns: Sequence[str], condition: pc.Expression | None, *, is_latest: bool) -> pa.RecordBatchReader:

@@ -50,6 +50,7 @@ class Layout(NamedTuple):
     lines_before: int  # Before the first row.
     skips_spaces: bool = False
     note: str | None = None  # What the user should know.
+    may_lack_names: bool = False  # The line that is taken for the names may be a record.
 
 
 class Row(NamedTuple):
@@ -117,9 +118,10 @@ def recognise(ahead: Ahead, options: Options) -> Layout:
         row = next(ahead.rows(separator, row.line, skips_spaces=True))
     names = [name.strip() for name in row.fields]
     _check(names, row)
-    if note is None and options.names_line is None and any(map(_NUMBER.fullmatch, names)):
+    may_lack_names = note is None and options.names_line is None and any(map(_NUMBER.fullmatch, names))
+    if may_lack_names:
         note = f"{place_of(row.line, row.last_line)} names the columns: {listed(names)}; if it is a record, name them with --columns"
-    return Layout(separator, names, row.last_line, skips_spaces, note)
+    return Layout(separator, names, row.last_line, skips_spaces, note, may_lack_names)
 
 
 def _first_row(ahead: Ahead, line: int, separators: Sequence[str]) -> tuple[str, Row | None]:

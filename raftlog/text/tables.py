@@ -35,6 +35,7 @@ class Table:
         self._text = chain(ahead.lines[self._layout.lines_before :], text)
         self.line = 0  # The first line of the latest row.
         self.names = [name for name in self._layout.names if name]
+        self.may_lack_names = self._layout.may_lack_names
         if self._layout.note is not None:
             note(self._layout.note)
 

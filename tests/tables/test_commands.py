@@ -283,7 +283,7 @@ def test_records_that_do_not_fit_are_counted_even_if_the_condition_hides_them(to
         (["select nothing from events"], 2, "nothing"),
         (["select 1; select 2"], 2, "must be one SELECT"),
         (["install httpfs"], 2, "must be one SELECT"),
-        (["show tables"], 2, "raftlog topics list"),
+        (["show databases"], 2, "only SHOW TABLES"),
         (["select [5::bignum]"], 2, "cast it to varchar"),
         ([f"select {'abs(' * 900}1{')' * 900}"], 2, "nested too deeply"),
         ([""], 2, "must be one SELECT"),

@@ -2,20 +2,32 @@
 
 from __future__ import annotations
 
+import sys
+from collections.abc import Callable
+from contextlib import nullcontext
 from pathlib import Path
-from typing import Annotated, Final
+from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
 from raftlog.admin.connected import connect
 from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.extras import needed_for
+from raftlog.records.ignored_properties import warn_for_reader
+from raftlog.records.input import lines_from, opened
+from raftlog.records.reader import Events
 from raftlog.tables import SAMPLE_DEFAULT
+from raftlog.text.decoding import NotText
 
 from ...command import CommandSession, command
+from ...terminal.output import print_error
 from ...terminal.signals import check_interrupted, raising_on_hangup
 from .table_output import FORMS, Warnings, print_batches, save_batches
 
+if TYPE_CHECKING:
+    from raftlog.tables.client import TableClient
+
+COMPLETION_SAMPLE: Final = 1000  # The user waits for it after Tab.
 REGISTRY_HELP: Final = "The schema registry: a URL, `local`, `config` or `none`. Default: that of the client properties, or else `local`."
 
 
@@ -23,6 +35,8 @@ def register(app: typer.Typer) -> None:
     command(
         app,
         "sql",
+        "sql",
+        "sql --file report.sql",
         'sql "describe orders"',
         'sql "select city, sum(total) from orders where _timestamp > now() - interval 1 hour group by city"',
         "sql \"select * from orders join 'cities.csv' using (city)\" --output orders.parquet",
@@ -32,7 +46,13 @@ def register(app: typer.Typer) -> None:
 
 def sql(
     session: CommandSession,
-    query: Annotated[str, typer.Argument(metavar="QUERY", help="One SELECT, DESCRIBE or SUMMARIZE, in DuckDB's SQL.")],
+    query: Annotated[
+        str | None,
+        typer.Argument(
+            metavar="[QUERY]", help="One SELECT, DESCRIBE, SUMMARIZE or SHOW TABLES, in DuckDB's SQL. Default: a shell, or standard input."
+        ),
+    ] = None,
+    file: Annotated[Path | None, typer.Option("--file", "-f", help="Run the statements in this file, until one fails.")] = None,
     form: Annotated[str | None, typer.Option("--format", help="How to print the rows: table, csv or json. Default: table.")] = None,
     output: Annotated[Path | None, typer.Option("--output", metavar="FILE", help="Write the rows to this new .parquet or .csv file.")] = None,
     latest: Annotated[
@@ -50,38 +70,92 @@ def sql(
         raise InvalidArgument(f"--format must be table, csv or json, not {form!r}")
     if (form is not None and output is not None) or (session.as_json and form not in (None, "json")):
         raise InvalidArgument(f"--format {form} and {'--json' if output is None else '--output'} exclude each other")
+    if query is not None and file is not None:
+        raise InvalidArgument("a query and --file exclude each other")
     with needed_for("raftlog sql", extra="tables"):
         from raftlog.tables import files
         from raftlog.tables.client import TableClient
         from raftlog.tables.sql import query as run_query
     if output is not None:
         files.check_new(output)
+    is_shell = query is None and file is None and sys.stdin.isatty()
+    statements = [] if is_shell else statements_of(query, file)
+    if output is not None and len(statements) != 1:
+        raise InvalidArgument("--output needs exactly one query")
     status = session.status()
 
     def show(report: object) -> None:
         status.show(str(report))
 
-    try:
-        with (
-            raising_on_hangup(),
-            connect(TableClient, session) as client,
-            run_query(
+    def run(text: str) -> None:
+        try:
+            with run_query(
                 client,
-                query,
+                text,
                 warn=Warnings(status).warn,
                 progress=show,
                 check=check_interrupted,
                 registry=registry,
                 sample=sample,
                 latest=latest or (),
-            ) as rows,
-        ):
-            if output is None:
-                print_batches(rows, "json" if session.as_json else form or "table", status)
-            else:
-                save_batches(output, rows.schema, rows, status, as_json=session.as_json)
-    except ClientError:
-        check_interrupted()  # A signal can arrive in any Python code that DuckDB calls, and DuckDB keeps only the text of the traceback.
-        raise
-    finally:
-        status.clear()
+                is_one_of_several=len(statements) != 1,
+            ) as rows:
+                if output is None:
+                    print_batches(rows, "json" if session.as_json else form or "table", status)
+                else:
+                    save_batches(output, rows.schema, rows, status, as_json=session.as_json)
+        except ClientError:
+            check_interrupted()  # A signal can arrive in any Python code that DuckDB calls, and DuckDB keeps only the text of the traceback.
+            raise
+        finally:
+            status.clear()
+
+    warn_for_reader(session.properties, print_error)
+    with raising_on_hangup(), connect(TableClient, session) as client:
+        if is_shell:
+            run_shell(client, run, registry=registry, sample=sample)
+        for number, statement in enumerate(statements, 1):
+            try:
+                run(statement)
+            except ClientError:
+                if len(statements) > 1:
+                    print_error(f"statement {number} of {len(statements)} has failed")
+                raise
+            sys.stdout.flush()  # CSV is written past the buffer of the other forms.
+
+
+def statements_of(query: str | None, file: Path | None) -> list[str]:
+    """Return the query, or else the statements of the file or of standard input. Raises ClientError."""
+    from raftlog.tables.sql_text import split_statements
+
+    if query is not None and query != "-":
+        return [query]
+    name = "the input" if file is None else str(file)
+    with nullcontext(sys.stdin.buffer) if file is None else opened(file) as source:
+        try:
+            text = b"".join(lines_from(source, None, name=name)).decode()
+        except (NotText, UnicodeDecodeError) as error:
+            raise ClientError(f"{name} is not text in UTF-8 or UTF-16: {error}") from None
+    statements, rest = split_statements(text)
+    if not statements and not rest:
+        raise InvalidArgument(f"{name} has no query")
+    return [*statements, rest] if rest else statements
+
+
+def run_shell(client: TableClient, run: Callable[[str], None], *, registry: str | None, sample: int) -> None:
+    """Raises ClientError if the cluster can't be reached at the start."""
+    from raftlog.tables.sql_completion import Completer
+
+    from .sql_shell import Shell
+
+    def columns_of(topic: str) -> list[str]:
+        table = client.open(client.find(topic), Silence(), registry=registry, sample=min(sample, COMPLETION_SAMPLE))
+        return list(table.schema.names)
+
+    client.topic_names()
+    Shell(run, Completer(client.topic_names, columns_of)).run()
+
+
+class Silence(Events):
+    def warn(self, problem: str) -> None:
+        """A warning would be printed into the line that the user is typing."""

@@ -1,0 +1,46 @@
+"""How keys choose partitions. Java's clients and librdkafka use different hashes, so one key gets different partitions."""
+
+from __future__ import annotations
+
+import struct
+import zlib
+from collections.abc import Mapping
+from typing import Final
+
+from raftlog.client.errors import InvalidArgument
+
+PROPERTY: Final = "partitioner"  # librdkafka's name in the client properties.
+DEFAULT: Final = "librdkafka"
+BY_CLIENT: Final = {"java": "murmur2_random", "librdkafka": "consistent_random"}
+OF_LIBRDKAFKA: Final = ("random", "consistent", "consistent_random", "murmur2", "murmur2_random", "fnv1a", "fnv1a_random")
+
+MURMUR_SEED: Final = 0x9747B28C
+MURMUR_FACTOR: Final = 0x5BD1E995
+WORD: Final = 2**32 - 1
+
+
+def choose_partitioner(given: str | None, properties: Mapping[str, str]) -> str:
+    """Return librdkafka's name for the given partitioner, or else for that of the client properties. Raises InvalidArgument."""
+    name = properties.get(PROPERTY, DEFAULT) if given is None else given
+    if name not in (*BY_CLIENT, *OF_LIBRDKAFKA):
+        source = " of the client properties" if given is None else ""
+        raise InvalidArgument(f"the partitioner{source} must be java, librdkafka, or one of {', '.join(OF_LIBRDKAFKA)}, not {name!r}")
+    return BY_CLIENT.get(name, name)
+
+
+def librdkafka_partition(key: bytes, partition_count: int) -> int:
+    return zlib.crc32(key) % partition_count
+
+
+def java_partition(key: bytes, partition_count: int) -> int:
+    """Source: Kafka's `Utils.murmur2` and `BuiltInPartitioner.partitionForKey`."""
+    whole_bytes = len(key) // 4 * 4
+    code = MURMUR_SEED ^ len(key)
+    for (word,) in struct.iter_unpack("<I", key[:whole_bytes]):
+        mixed = word * MURMUR_FACTOR & WORD
+        mixed = (mixed ^ mixed >> 24) * MURMUR_FACTOR & WORD
+        code = (code * MURMUR_FACTOR & WORD) ^ mixed
+    if rest := key[whole_bytes:]:
+        code = (code ^ int.from_bytes(rest, "little")) * MURMUR_FACTOR & WORD
+    code = (code ^ code >> 13) * MURMUR_FACTOR & WORD
+    return int((code ^ code >> 15) & WORD >> 1) % partition_count

@@ -1,0 +1,76 @@
+"""The local CSV files of a query. They are parsed as by `raftlog produce --csv`, and DuckDB only chooses the types of their columns."""
+
+from __future__ import annotations
+
+import csv
+import os
+import re
+from collections.abc import Callable, Iterable, Set
+from pathlib import Path
+from typing import Any, Final
+
+from raftlog.client.errors import file_error
+from raftlog.records.input import lines_from, opened
+from raftlog.text.decoding import NotText
+from raftlog.text.table_layout import Options, TableProblem
+from raftlog.text.tables import Table
+
+from .columns import distinct
+from .sql_text import quoted_name, quoted_string
+
+CSV_NAME: Final = re.compile(r"(?i).+\.[ct]sv(\.(gz|zst|xz|bz2|lz4|zip))?")
+UNNAMED: Final = "column0"  # DuckDB's name for a first column without one, such as the index of pandas.
+PLAIN_CSV: Final = """header = false, delim = ',', quote = '"', escape = '"', comment = '', skip = 0, sample_size = -1"""
+
+
+def csv_views(database: Any, names: Iterable[str], words: Set[str], folder: Path, warn: Callable[[str], None]) -> dict[str, str]:
+    """Create a view for each name that is a CSV file, and return the views by these names. Raises ClientError.
+
+    `words` are those of the query, in lower case. `folder` gets copies of the files.
+    """
+    views = {}
+    for number, name in enumerate(dict.fromkeys(filter(CSV_NAME.fullmatch, names))):
+        path = Path(os.path.expanduser(name))
+        has_partition_columns = "=" in str(path.parent)  # DuckDB takes `year=2026/a.csv` for a part of a larger table.
+        if not os.path.isfile(path) or has_partition_columns:
+            continue
+        try:
+            query = _copied(path, folder / f"{number}.csv", words, warn)
+        except (TableProblem, NotText) as problem:
+            warn(f"{name} is parsed by DuckDB, because `produce --csv` would refuse it: {problem}; read_csv() takes DuckDB's options")
+            continue
+        except OSError as error:
+            raise file_error(path, error) from None
+        if query is not None:
+            # The view has the name that DuckDB gives to a file, so that `cities.land` is a column of 'cities.csv'.
+            schema, alias = f"raftlog_csv_{number}", path.name.strip(".").partition(".")[0]
+            views[name] = f"{schema}.{quoted_name(alias)}"
+            database.execute(f"create schema {schema}; create view {views[name]} as {query}").fetchall()
+    return views
+
+
+def _copied(path: Path, copy: Path, words: Set[str], warn: Callable[[str], None]) -> str | None:
+    """Write the rows as plain CSV, and return the query that reads them. Return None to leave the file to DuckDB."""
+    notes: list[str] = []
+    row_count = 0
+    has_unnamed = False
+    with opened(path) as source, copy.open("w", encoding="utf-8", newline="") as output:
+        table = Table(lines_from(source, None), Options(), note=notes.append, fix="save the file as UTF-8")
+        if table.may_lack_names and words.isdisjoint(name.lower() for name in table.names):
+            warn(f"{path} is parsed by DuckDB, because line 1 may be a record, and the query uses none of its cells as a column")
+            return None
+        writer = csv.writer(output, quoting=csv.QUOTE_ALL, lineterminator="\n")
+        for row in table:
+            writer.writerow([row.get(name, "") for name in (*table.names, "")])
+            has_unnamed |= "" in row
+            row_count += 1
+    for note in notes:
+        warn(f"{path}: {note.partition('; if it is a record')[0]}")
+    if not table.names:
+        return None
+    names = distinct([*table.names, UNNAMED])
+    *columns, unnamed = map(quoted_name, names)
+    if not row_count:
+        return f"select {', '.join(f'null::varchar as {column}' for column in columns)} limit 0"
+    selected = ", ".join([unnamed, *columns] if has_unnamed else columns)
+    return f"select {selected} from read_csv({quoted_string(str(copy))}, {PLAIN_CSV}, names = [{', '.join(map(quoted_string, names))}])"

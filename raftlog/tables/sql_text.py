@@ -1,0 +1,140 @@
+"""The text of SQL: splits it into statements, and rewrites what DuckDB does not know. DuckDB's own tokenizer finds strings and comments."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from itertools import pairwise
+from typing import Final, NamedTuple
+
+import duckdb
+
+from raftlog.client.errors import InvalidArgument
+
+from .columns import HEADERS
+
+HEADER_FUNCTION: Final = "raftlog_header"
+# The last header with a name counts, as in Kafka's `lastHeader`. A map or a struct that is named `_headers` keeps DuckDB's meaning.
+HEADER_MACRO: Final = f"""
+    create macro {HEADER_FUNCTION}(headers struct(key varchar, value blob)[], name) as list_transform(
+        list_filter(headers, lambda header: header.key = name),
+        lambda header: coalesce(try(decode(header.value)), header.value::varchar)
+    )[-1], (headers, name) as headers[name]
+"""
+HEADER_CALL: Final = re.compile(rf"{HEADER_FUNCTION}\(([^,]+), ('(?:[^']|'')*')\)")
+INDEX: Final = re.compile(r"'\s*[+-]?[0-9]+(\.[0-9]*)?\s*'")  # DuckDB takes such a string for a place in the list.
+BEFORE_TABLE: Final = ("describe", "desc", "summarize", "show", "table")  # DuckDB's parser does not say where the name after these is.
+
+
+class Token(NamedTuple):
+    """`start` and `end` count the bytes of the text in UTF-8, as DuckDB does."""
+
+    start: int
+    end: int
+    text: str
+    is_string: bool
+
+    @property
+    def name(self) -> str:
+        """The text without its quotes."""
+        quote = self.text[0]
+        return self.text[1:-1].replace(quote * 2, quote) if quote in "'\"" else self.text
+
+
+class Edit(NamedTuple):
+    start: int
+    end: int
+    text: str
+
+
+def tokens_of(text: str) -> list[Token]:
+    """Return the tokens without the comments. Raises InvalidArgument."""
+    try:
+        data = text.encode()
+    except UnicodeEncodeError:
+        raise InvalidArgument("the query is not UTF-8") from None
+    found = []
+    for (start, kind), (next_start, _) in pairwise([*duckdb.tokenize(text), (len(data), None)]):
+        word = data[start:next_start].rstrip()
+        if word and kind != duckdb.token_type.comment:
+            found.append(Token(start, start + len(word), word.decode(errors="replace"), kind == duckdb.token_type.string_const))
+    return found
+
+
+def split_statements(text: str) -> tuple[list[str], str]:
+    """Return the statements that end with a semicolon, and the rest. The rest is empty if it has only comments. Raises InvalidArgument."""
+    tokens, data = tokens_of(text), text.encode()
+    statements = []
+    start = 0
+    has_words = False
+    for token in tokens:
+        if token.text != ";":
+            has_words = True
+            continue
+        if has_words:
+            statements.append(data[start : token.start].decode().strip())
+        start, has_words = token.end, False
+    rest = data[start:].decode()
+    is_in_comment = rest.count("/*") > rest.count("*/")
+    return statements, rest if has_words or is_in_comment else ""
+
+
+def is_show_tables(text: str) -> bool:
+    words = [token.text.lower() for token in tokens_of(text) if token.text != ";"]
+    return words in (["show", "tables"], ["show", "all", "tables"])
+
+
+def select_of_names(names: Iterable[str]) -> str:
+    """Return a query whose rows are these names."""
+    return f"select unnest([{', '.join(map(quoted_string, names))}]::varchar[]) as name"
+
+
+def quoted_string(text: str) -> str:
+    return "'" + text.replace("'", "''") + "'"
+
+
+def quoted_name(name: str) -> str:
+    return '"' + name.replace('"', '""') + '"'
+
+
+def header_edits(tokens: Sequence[Token]) -> list[Edit]:
+    """Return the edits that make a call of HEADER_MACRO of each `_headers['name']`."""
+    edits = []
+    for place in range(len(tokens) - 3):
+        column, opening, name, closing = tokens[place : place + 4]
+        is_look_up = (opening.text, closing.text) == ("[", "]") and name.is_string and not INDEX.fullmatch(name.text)
+        if not is_look_up or column.is_string or column.name.lower() != HEADERS:
+            continue
+        first = place
+        while first >= 2 and tokens[first - 1].text == ".":  # The column may have the name of its table.
+            first -= 2
+        if tokens[first].text not in (")", "]"):
+            edits.append(Edit(tokens[first].start, tokens[first].start, f" {HEADER_FUNCTION}("))
+            edits.append(Edit(opening.start, closing.end, f", {name.text})"))
+    return edits
+
+
+def as_written(column: str) -> str:
+    """Return the name of a result's column as if there had been no `header_edits`."""
+    return HEADER_CALL.sub(r"\1[\2]", column)
+
+
+def table_edits(tokens: Sequence[Token], starts: Collection[int], replacements: Mapping[str, str]) -> list[Edit]:
+    """Return the edits that replace the names of tables. `starts` are the places at which DuckDB's parser has found tables."""
+    edits = []
+    for place, token in enumerate(tokens):
+        if token.start in starts or (place > 0 and tokens[place - 1].text.lower() in BEFORE_TABLE):
+            last = place
+            while last + 2 < len(tokens) and tokens[last + 1].text == ".":
+                last += 2
+            name = ".".join(part.name for part in tokens[place : last + 1 : 2])
+            if name in replacements:
+                edits.append(Edit(token.start, tokens[last].end, f" {replacements[name]} "))
+    return edits
+
+
+def edited(text: str, edits: Iterable[Edit]) -> str:
+    data = bytearray(text.encode())
+    for edit in sorted(edits, reverse=True):
+        data[edit.start : edit.end] = edit.text.encode()
+    return data.decode()
