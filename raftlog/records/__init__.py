@@ -7,6 +7,8 @@ sender.py       sends and counts, also in transactions                   produce
 input.py        the lines of a file, and how they become records         rejects.py      the file of refused lines
 record_file.py  `RecordFile`, which gives such a file to `Admin`
 copies.py       gives a copy the partitions of its original              delivery_problems.py    why records were not delivered
+placement.py    keeps the partitions of a table's rows                   partitioners.py    how keys choose partitions
+ignored_properties.py    warns of client properties without an effect
 
 Reading
 reader.py       reads, alone or in a group                               share_reader.py    reads in a share group

@@ -27,7 +27,10 @@ from raftlog.registry.embedded import EmbeddedRegistry
 from . import text
 from .delivery_problems import ends_sending, error_of_kind
 from .filters import compile_filter
+from .ignored_properties import warn_for_reader
 from .open_readers import closed_at_exit
+from .partitioners import choose_partitioner
+from .placement import Placement
 from .producers import COMPRESSIONS, DELIVERY_TIMEOUT_S_DEFAULT, has_topic, open_producer
 from .ranges import Range, find_range
 from .reader import READ_COMMITTED, READ_UNCOMMITTED, Events, Reader, Selection, Tail
@@ -71,6 +74,7 @@ class RecordAdmin(Connected):
         *,
         compression: str = "none",
         acks: Literal["all", 1, 0] = "all",
+        partitioner: str | None = None,
         rate: float | None = None,
         transactional_id: str | None = None,
         transaction_size: int | None = None,
@@ -82,7 +86,8 @@ class RecordAdmin(Connected):
         """Write records to a topic, and return when all in-sync replicas have them. Bytes or a string are the value of a record without a key.
 
         `records` may be a generator of any length, or a RecordFile. The producer is idempotent, so it writes no record twice and keeps their
-        order in each partition. Keys choose partitions as in other programs that use librdkafka, which differs from Java's clients.
+        order in each partition. Keys choose partitions as in other programs that use librdkafka. With `partitioner="java"`, they do so as
+        in Java's clients, kafka-python and aiokafka. The default is `partitioner` of the client properties, if they have it.
         `rate` limits the records per second. `acks=1` waits only for the leader, and `acks=0` for nothing. Both may lose records, or write
         them twice.
 
@@ -105,6 +110,7 @@ class RecordAdmin(Connected):
         if not isinstance(schema, str | os.PathLike | None):
             raise InvalidArgument(f"schema must be the path of a file, not {type(schema).__name__}")
         _check_delivery(acks, rate, transactional_id, transaction_size)
+        partitioner = choose_partitioner(partitioner, self._session.properties)
         if transactional_id is not None and isinstance(records, RecordFile) and records.rejects is not None:
             raise InvalidArgument("rejects and transactional_id exclude each other: a transaction is sent as a whole, or not at all")
         self._partitions_of([one_name(topic, "topic")], None)
@@ -126,9 +132,17 @@ class RecordAdmin(Connected):
                         source, topic, path, refuse, argument="schema=", original=original, note=warn, warn=warn
                     )
                 producer = open_producer(
-                    session, acks=str(acks), compression=compression, delivery_timeout_s=delivery_timeout_s, transactional_id=transactional_id
+                    session,
+                    acks=str(acks),
+                    compression=compression,
+                    delivery_timeout_s=delivery_timeout_s,
+                    transactional_id=transactional_id,
+                    partitioner=partitioner,
+                    warn=Events().warn,
                 )
             has_topic(producer, topic, timeout_s=session.timeout_s)  # It makes the producer ready half a second sooner.
+            if isinstance(records, Placement):  # The rows of a table arrive in this form.
+                outgoing = records.placed(outgoing, session, producer, topic)
             if transactional_id is None:
                 sender = Sender(session, producer, topic, acks=str(acks), rejects=rejects, warn=warn)
             else:
@@ -211,6 +225,7 @@ class RecordAdmin(Connected):
             raise InvalidArgument("name at least one topic")
         chosen = self._partitions_of(topics, partitions)
         session = self._brokers.live_session()
+        warn_for_reader(session.properties, Events().warn)
         with as_client_errors():
             decode: Decode = self._open_registry(registry).decoder(topics) if registry is not None else _without_schema if conditions else None
         if decode is not None and registry is not None and (key is not None or grep is not None or conditions):

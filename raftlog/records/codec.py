@@ -115,7 +115,10 @@ class Codec:
 
     def decode(self, data: bytes, part: Part = "value", headers: Headers = (), subject: str = "") -> bytes:
         """Return JSON in UTF-8, or the text itself if the schema is for plain strings."""
-        frame = frame_of(data, part, headers, subject)
+        return self.decode_frame(frame_of(data, part, headers, subject))
+
+    def decode_frame(self, frame: Frame | None) -> bytes:
+        """Like `decode`, for the result of `frame_of`."""
         if frame is None:
             raise Unconvertible("was not written with a schema registry")
         return self._converted(frame.schema_id, "its schema", lambda found: found.to_json(frame.payload))

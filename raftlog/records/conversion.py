@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
-from typing import Final
+from functools import partial
+from itertools import chain
+from typing import Any, Final
 
 from raftlog.client.errors import ClientError
 
 from .codec import Codec, Part, SchemaId, Unconvertible, frame_of, header_of
-from .text import Consumed, Record, Refuse, take_or_raise
+from .text import Consumed, Record, Refuse, Respelled, take_or_raise
 
 PARTS: Final[tuple[Part, ...]] = ("key", "value")
 PROBLEMS_REPORTED_MAX: Final = 20  # Each is about another schema.
+LENGTH: Final = 'begins with its own length, which is no part of it if an earlier `raftlog produce` wrote it with the schema "bytes"'
 
 
 class Decoder:
@@ -26,7 +29,15 @@ class Decoder:
         self._reported: set[object] = set()
 
     def __call__(self, record: Consumed) -> Consumed:
-        return self._decoded(self._decoded(record, "key") if self.has_key_schema(record) else record, "value")
+        earlier: dict[str, Callable[[], bytes]] = {}
+        if self.has_key_schema(record):
+            record = self._decoded(record, "key", earlier)
+        record = self._decoded(record, "value", earlier)
+        if not earlier:
+            return record
+        respelled = Respelled(*record)
+        respelled.conversions = earlier
+        return respelled
 
     def has_key_schema(self, record: Consumed) -> bool:
         """The first byte does not tell: most keys that are numbers begin with 0, too."""
@@ -39,19 +50,33 @@ class Decoder:
         frames = {part: frame_of(getattr(raw, part), part, raw.headers, subject_of(raw.topic, part)) for part in parts}
         return {part: frame.schema_id for part, frame in frames.items() if frame is not None}
 
-    def _decoded(self, record: Consumed, part: Part) -> Consumed:
+    def _decoded(self, record: Consumed, part: Part, earlier: dict[str, Callable[[], bytes]]) -> Consumed:
+        """Convert one part, and note in `earlier` how to get its earlier form, if it may have one."""
         data, subject = getattr(record, part), subject_of(record.topic, part)
+        if data is None:
+            return record
+        frame = frame_of(data, part, record.headers, subject)
         try:
-            text = None if data is None else self._codec.decode(data, part, record.headers, subject)
+            text = self._codec.decode_frame(frame)
         except Unconvertible as problem:
-            cause, reason = (part, problem.schema_id), f"the {part} {problem}"
-            if self._warn is not None and cause not in self._reported and len(self._reported) < PROBLEMS_REPORTED_MAX:
-                self._reported.add(cause)
-                self._warn(f"{record.topic}-{record.partition}, offset {record.offset}: {reason}")
+            reason = f"the {part} {problem}"
+            self._report(record, (part, problem.schema_id), reason)
             if problem.schema_id is None:
                 return record._replace(plain=(*record.plain, part)) if subject in self._subjects else record
             return record._replace(key_problem=reason) if part == "key" else record._replace(value_problem=reason)
+        assert frame is not None
+        schema: Any = self._codec.format(frame.schema_id)
+        if hasattr(schema, "to_earlier_json"):  # Only Avro has changed.
+            if schema.has_earlier_json:
+                earlier[part] = partial(schema.to_earlier_json, frame.payload)
+            if schema.may_have_length(frame.payload):
+                self._report(record, (part, frame.schema_id, LENGTH), f"the {part} {LENGTH}")
         return record._replace(key=text) if part == "key" else record._replace(value=text)
+
+    def _report(self, record: Consumed, cause: object, reason: str) -> None:
+        if self._warn is not None and cause not in self._reported and len(self._reported) < PROBLEMS_REPORTED_MAX:
+            self._reported.add(cause)
+            self._warn(f"{record.topic}-{record.partition}, offset {record.offset}: {reason}")
 
 
 def subject_of(topic: str, part: Part) -> str:
@@ -92,14 +117,18 @@ def encoded(
 
 def _with_encoded(codec: Codec, record: Record, part: Part, schemas: list[SchemaId], number: int, *, is_exact: bool) -> Record:
     problem = None
-    for schema_id in schemas:
+    forms: Iterable[tuple[SchemaId, bytes]] = [(schema_id, getattr(record, part)) for schema_id in schemas]
+    if record.other_forms is not None:
+        forms = chain(forms, record.other_forms(part))
+    for schema_id, text in forms:
         try:
             if part == "value" and record.row is not None:
                 data = codec.encode_row(record.row.cells, schema_id)
             else:
-                data = codec.encode(getattr(record, part), schema_id, part, is_exact=is_exact)
+                data = codec.encode(text, schema_id, part, is_exact=is_exact)
         except Unconvertible as error:
-            problem = error
+            if schema_id in schemas:  # The user should hear of the newest schema, and not of an old version.
+                problem = error
             continue
         # Deserializers believe the header, so it must go if it does not name this schema and message.
         header = dict(record.headers).get(header_of(part))

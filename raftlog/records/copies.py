@@ -1,4 +1,4 @@
-"""A topic that `produce --json-lines` has created for a copy gets the partitions that its records come from."""
+"""A topic that was created for a copy gets the partitions that its records come from."""
 
 from __future__ import annotations
 
@@ -23,16 +23,19 @@ PAUSE_S: Final = 0.05
 FIX: Final = "create the topic with enough partitions first, or let the keys choose them with --partition -1"
 
 
-def with_partitions(session: Session, producer: Producer, topic: str, records: Iterable[Record], *, note: Callable[[str], None]) -> Iterator[Record]:
+def with_partitions(
+    session: Session, producer: Producer, topic: str, records: Iterable[Record], *, note: Callable[[str], None], is_table: bool = False
+) -> Iterator[Record]:
     """The same records. Before each one that was read from a topic, the new topic gets the partition of that record. Raises ClientError.
 
     If this cluster has the original, the copy gets as many partitions at once, so that new records with the same keys go to the same ones.
+    The rows of a table do not name their original.
     """
     count = 0
     for record in records:
-        if record.source and record.partition != ANY_PARTITION and count <= record.partition < PARTITIONS_MAX:
+        if (record.source or is_table) and record.partition != ANY_PARTITION and count <= record.partition < PARTITIONS_MAX:
             with Brokers(session) as brokers:
-                wanted = max(record.partition + 1, 0 if count else _count_of(brokers, record.source))
+                wanted = max(record.partition + 1, 0 if count or is_table else _count_of(brokers, record.source))
                 count = _grown(brokers, topic, wanted, note)
             _wait_until_known(producer, topic, count, timeout_s=session.timeout_s)
         yield record

@@ -11,7 +11,7 @@ from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.text import exact_json
 from raftlog.text.decoding import encode_argument
 
-from .text import MISSING, Consumed, field_of
+from .text import MISSING, Consumed, Respelled, field_of
 
 CONDITION: Final = re.compile(r"(.+?)((?<!\s)\s++|)(!=|>=|<=|=|>|<)(.*)", re.DOTALL)  # The first operator counts.
 NOTES_MAX: Final = 20
@@ -34,12 +34,17 @@ def compile_filter(
     conditions: list[Callable[[Consumed], bool]] = []
     if key is not None:
         wanted = encode_argument(key) if isinstance(key, str) else key
-        conditions.append(lambda record: record.key == wanted)
+        conditions.append(_in_any_form(lambda record: record.key == wanted))
     if grep is not None:
-        conditions.append(_matching(grep, is_library=is_library))
+        conditions.append(_in_any_form(_matching(grep, is_library=is_library)))
     if where:
         conditions.append(_having([_parse_condition(text, "where" if is_library else "--where") for text in where], note))
     return lambda record: all(condition(record) for condition in conditions)
+
+
+def _in_any_form(is_met: Callable[[Consumed], bool]) -> Callable[[Consumed], bool]:
+    """A record also matches as earlier releases have printed it."""
+    return lambda record: is_met(record) or (isinstance(record, Respelled) and is_met(record.earlier()))
 
 
 def _matching(grep: str, *, is_library: bool) -> Callable[[Consumed], bool]:
@@ -70,7 +75,13 @@ class FieldCondition(NamedTuple):
     operator: str
     value: str
 
-    def is_met(self, found: Any) -> bool:
+    def is_met_in(self, documents: Sequence[Any]) -> bool:
+        """The documents are the forms of one value. Its field is unequal only if it is so in each form that has it."""
+        fields = (field_of(document, self.path) for document in documents)
+        results = [self._is_met(field) for field in fields if field is not MISSING]
+        return any(results) and (self.operator != "!=" or all(results))
+
+    def _is_met(self, found: Any) -> bool:
         if self.operator in ("=", "!="):
             return exact_json.is_equal(found, self.value) is (self.operator == "=")
         order = exact_json.order(found, self.value)
@@ -91,9 +102,10 @@ def _having(conditions: Sequence[FieldCondition], note: Callable[[str], None]) -
 
     def has_fields(record: Consumed) -> bool:
         try:
-            document = exact_json.loads(record.value or b"")
-            found = ((field_of(document, condition.path), condition) for condition in conditions)
-            return all(field is not MISSING and condition.is_met(field) for field, condition in found)
+            documents = [exact_json.loads(record.value or b"")]
+            if isinstance(record, Respelled):
+                documents.append(exact_json.loads(record.earlier().value or b""))
+            return all(condition.is_met_in(documents) for condition in conditions)
         except RecursionError:
             if next(notes) < NOTES_MAX:
                 note(f"{_place(record)} is left out: its JSON is nested too deeply to look at its fields")

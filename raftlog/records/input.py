@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -11,7 +12,7 @@ from typing import BinaryIO, Final
 
 from raftlog.client.errors import InvalidArgument, file_error
 from raftlog.text.compression import lines_in
-from raftlog.text.file_kinds import PARQUET, kind_of
+from raftlog.text.file_kinds import ARROW, AVRO, PARQUET, kind_of
 from raftlog.text.table_layout import Options
 
 from .rejects import Rejects
@@ -21,7 +22,8 @@ AS_BYTES: Final = "bytes"  # The value of --encoding for lines that are not text
 CSV: Final = "csv"
 JSON_LINES: Final = "json-lines"
 FORMATS: Final = ("lines", CSV, JSON_LINES)
-SIGNATURE_BYTES: Final = 5
+SIGNATURE_BYTES: Final = 8
+ARROW_STREAM: Final = re.compile(rb"\xff{4}...\0", re.DOTALL)  # A marker, and the size of the schema.
 DELIMITERS: Final = {"tab": "\t", "\\t": "\t"}
 
 
@@ -38,6 +40,7 @@ class Layout:
     partition: int | None  # None keeps the partition of a JSON line.
     tombstones: bool
     table: Options
+    has_schema: bool = False  # The values will be encoded with one.
 
     def __post_init__(self) -> None:
         if sum((self.key is not None, self.key_separator is not None, self.key_field is not None, self.is_json_lines)) > 1:
@@ -60,7 +63,15 @@ class Layout:
             )
         else:
             records = records_of_lines(
-                lines, key=key, key_separator=self.key_separator, key_field=field, headers=headers, partition=partition, note=note, refuse=refuse
+                lines,
+                key=key,
+                key_separator=self.key_separator,
+                key_field=field,
+                has_schema=self.has_schema,
+                headers=headers,
+                partition=partition,
+                note=note,
+                refuse=refuse,
             )
         return (record._replace(value=record.value or None) for record in records) if self.tombstones else records
 
@@ -88,13 +99,14 @@ def opened(file: Path) -> Iterator[BinaryIO]:
         yield stream
 
 
-def is_parquet(source: BinaryIO) -> bool:
-    """True for a file that begins as Parquet does. A pipe does not count, because Parquet is read from its end."""
+def table_kind(source: BinaryIO) -> str | None:
+    """Return PARQUET, AVRO or ARROW for a file that begins as these do. A pipe does not count, because its start can't be read twice."""
     if not source.seekable():
-        return False
+        return None
     place, start = source.tell(), source.read(SIGNATURE_BYTES)
     source.seek(place)
-    return kind_of(start) == PARQUET
+    kind = ARROW if ARROW_STREAM.match(start) else kind_of(start)
+    return kind if kind in (PARQUET, AVRO, ARROW) else None
 
 
 def lines_from(source: BinaryIO, encoding: str | None, *, name: str | None = None) -> Iterator[bytes]:

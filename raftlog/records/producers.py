@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
 from raftlog.client.session import Session
+
+from .ignored_properties import warn_for_producer
+from .partitioners import choose_partitioner
 
 if TYPE_CHECKING:
     from confluent_kafka import Producer
@@ -25,8 +29,13 @@ def open_producer(
     delivery_timeout_s: float = DELIVERY_TIMEOUT_S_DEFAULT,
     transactional_id: str | None = None,
     lingers: bool = True,
+    partitioner: str | None = None,
+    warn: Callable[[str], object] = lambda text: None,
 ) -> Producer:
-    """Return a producer, which is idempotent if it waits for all replicas. It creates no topics. Raises ClientError."""
+    """Return a producer, which is idempotent if it waits for all replicas. It creates no topics. Raises ClientError.
+
+    `warn` is told of the client properties that it ignores.
+    """
     timeout_ms = int(delivery_timeout_s * 1000)
     settings: dict[str, Any] = {
         "acks": acks,
@@ -37,9 +46,11 @@ def open_producer(
         "linger.ms": LINGER_MS if lingers else 0,
         "delivery.timeout.ms": timeout_ms,
         "allow.auto.create.topics": False,
+        "partitioner": choose_partitioner(partitioner, session.properties),
     }
     if transactional_id is not None:
         settings |= {"transactional.id": transactional_id, "transaction.timeout.ms": timeout_ms}
+    warn_for_producer(session.properties, settings, warn)
     return session.producer(**settings)
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import weakref
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import nullcontext, suppress
 from functools import partial
@@ -60,6 +61,8 @@ class SchemaRegistry:
         except (ValueError, OSError) as error:
             raise ClientError(f"schema registry {self._url}: {error}") from None
         self.codec = Codec(self._schema)
+        # Tables and decoders outlive the call that opens a registry, so its connections end with the last of them, if not before.
+        self.close = weakref.finalize(self, self._client.__exit__)
 
     def decoder(self, topics: Iterable[str], *, warn: Callable[[str], None] | None = None) -> Decoder:
         """Raises ClientError."""
@@ -120,16 +123,17 @@ class SchemaRegistry:
         found = (self._ask(partial(self._client.get_version, latest.subject, number)) for number in numbers)
         return [IdInSubject(int(each.schema_id or 0), subject_of(topic, part)) for each in found]
 
-    def format_for(self, topic: str, schema_file: Path | None, *, argument: str) -> Format | None:
+    def id_for(self, topic: str, schema_file: Path | Schema | None, *, argument: str) -> SchemaId | None:
         """Return the schema that `encode` uses for the values. Raises ClientError."""
-        found = self.newest(topic, "value") if schema_file is None else [self._registered(subject_of(topic, "value"), schema_file, argument)]
-        return self.codec.format(found[0]) if found else None
+        if schema_file is not None:
+            return self._registered(subject_of(topic, "value"), schema_file, argument)
+        return next(iter(self.newest(topic, "value")), None)
 
     def encode(
         self,
         records: Iterable[Record],
         topic: str,
-        schema_file: Path | None,
+        schema_file: Path | Schema | None,
         refuse: Refuse | None = None,
         *,
         argument: str,
@@ -202,15 +206,10 @@ class SchemaRegistry:
         values = self._latest(topic, "value") if part == "key" else None
         return found if values is None or context_of(values.subject) == context_of(found.subject) else None
 
-    def _registered(self, subject: str, file: Path, argument: str) -> SchemaId:
+    def _registered(self, subject: str, given: Path | Schema, argument: str) -> SchemaId:
         """Add a schema to a subject, unless it is there. Raises ClientError."""
-        kind = KINDS.get(file.suffix.lower())
-        if kind is None:
-            raise InvalidArgument(f"{argument}{file}: the name must end in .avsc for Avro, .json for JSON Schema, or .proto for Protobuf")
-        try:
-            schema = Schema(kind, read_text(file), {})
-        except (OSError, NotText) as error:
-            raise file_error(file, error) from None
+        schema = given if isinstance(given, Schema) else _schema_in(given, argument)
+        kind = schema.kind
         try:
             found = format_of(schema)  # Finds mistakes before the schema is registered.
         except ValueError as error:
@@ -264,6 +263,17 @@ class SchemaRegistry:
         except Exception as error:  # The HTTP client has many types of errors.
             raise Unreachable(f"the schema registry at {self._url} can't be reached: {error}") from None
         raise kind(f"schema registry {self._url}: {reason}")
+
+
+def _schema_in(file: Path, argument: str) -> Schema:
+    """Raises ClientError."""
+    kind = KINDS.get(file.suffix.lower())
+    if kind is None:
+        raise InvalidArgument(f"{argument}{file}: the name must end in .avsc for Avro, .json for JSON Schema, or .proto for Protobuf")
+    try:
+        return Schema(kind, read_text(file), {})
+    except (OSError, NotText) as error:
+        raise file_error(file, error) from None
 
 
 def _stored(version: Any) -> Stored:

@@ -6,6 +6,7 @@ import base64
 import json
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import chain
+from types import MappingProxyType
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from raftlog.client.errors import ClientError, InvalidArgument
@@ -62,6 +63,7 @@ class Record(NamedTuple):
     row: Row | None = None  # If the value is made of one.
     source: str = ""  # The topic that it was read from.
     as_bytes: tuple[str, ...] = ()  # The parts ("key", "value") that are sent as they are, even with a registry.
+    other_forms: Callable[[str], Iterable[tuple[Any, bytes]]] | None = None  # Schema ids and texts for a part that does not fit as it is.
 
 
 class Consumed(NamedTuple):
@@ -79,12 +81,23 @@ class Consumed(NamedTuple):
     plain: tuple[str, ...] = ()  # The parts ("key", "value") that name no schema, although their topic has one.
 
 
+class Respelled(Consumed):
+    """A decoded record that earlier releases may have printed in another way."""
+
+    conversions: Mapping[str, Callable[[], bytes]] = MappingProxyType({})  # For "key" and "value". They run only for a filter.
+
+    def earlier(self) -> Consumed:
+        texts = {part: convert() for part, convert in self.conversions.items()}
+        return self._replace(key=texts.get("key", self.key), value=texts.get("value", self.value))
+
+
 def records_of_lines(
     lines: Iterable[bytes],
     *,
     key: bytes | None,
     key_separator: bytes | None,
     key_field: str | None = None,
+    has_schema: bool = False,
     headers: Headers,
     partition: int,
     note: Callable[[str], None] = lambda text: None,
@@ -102,7 +115,7 @@ def records_of_lines(
             is_list = key_field.partition(".")[0].isdecimal()  # Then each line is an array.
             for number, document in numbered_lines(lines) if is_list else documents_in(lines):
                 try:
-                    record_key = _key_in(document, key_field, number)
+                    record_key = _key_in(document, key_field, number, has_schema=has_schema)
                 except ClientError as error:
                     take_or_raise(refuse, document, error)
                 else:
@@ -152,10 +165,13 @@ def _encoding_problem(line: bytes) -> str | None:
     return None
 
 
-def _key_in(line: bytes, path: str, number: int) -> bytes:
+def _key_in(line: bytes, path: str, number: int, *, has_schema: bool) -> bytes:
     """The field of a JSON line that is the key. Raises ClientError."""
     try:
-        found = field_of(exact_json.loads(line), path)
+        document = exact_json.loads(line)
+        found = field_of(document, path)
+        if found is MISSING and has_schema:
+            found = _field_in_branches(document, path)
         if found is not MISSING and found is not None:
             return exact_json.text_of(found).encode()
     except (ValueError, RecursionError) as error:
@@ -163,6 +179,15 @@ def _key_in(line: bytes, path: str, number: int) -> bytes:
     raise ClientError(
         f"line {number} has no field {path!r}" if found is MISSING else f"line {number}: the field {path!r} is null, so the record has no key"
     )
+
+
+def _field_in_branches(document: Any, path: str) -> Any:
+    """Return the field with a path that leaves out the names of the branches of unions, as in `event.id` for `event.Closed.id`."""
+    for name in path.split("."):
+        if isinstance(document, dict) and len(document) == 1 and name not in document:
+            (document,) = document.values()
+        document = field_of(document, name)
+    return document
 
 
 def records_of_csv(
@@ -313,13 +338,16 @@ def field_of(document: Any, path: str) -> Any:
     if isinstance(document, dict) and path in document:
         return document[path]
     first, dot, rest = path.partition(".")
-    if isinstance(document, dict):
-        found = document.get(first, MISSING)
-    elif isinstance(document, list) and first.isdecimal() and len(first) < 10 and int(first) < len(document):
+    if isinstance(document, list) and first.isdecimal() and len(first) < 10 and int(first) < len(document):
         found = document[int(first)]
-    else:
-        return MISSING
-    return field_of(found, rest) if dot else found
+        return field_of(found, rest) if dot else found
+    name = first
+    while dot and isinstance(document, dict):  # The branch of a union has a name such as `shop.Closed`.
+        if name in document and (found := field_of(document[name], rest)) is not MISSING:
+            return found
+        first, dot, rest = rest.partition(".")
+        name = f"{name}.{first}"
+    return MISSING
 
 
 def headers_text(headers: Sequence[tuple[str, bytes | None]]) -> bytes:

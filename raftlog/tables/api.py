@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import os
 import weakref
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack
 from datetime import datetime
+from itertools import chain, islice
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any
 
 from raftlog.admin.arguments import one_name, timestamp_of, whole_number
 from raftlog.admin.checked_calls import plain_integer
@@ -17,16 +18,20 @@ from raftlog.client.errors import ClientError, InvalidArgument, NotFound
 from raftlog.client.session import BOOTSTRAP_DEFAULT, TIMEOUT_S_DEFAULT
 from raftlog.extras import require
 from raftlog.records.admin import Produced, as_client_errors
+from raftlog.records.ignored_properties import warn_for_reader
+from raftlog.records.partitioners import choose_partitioner
+from raftlog.records.placement import Placement
 from raftlog.records.reader import Events
-from raftlog.records.record import Record
+from raftlog.records.registry_access import LOCAL
 from raftlog.text.shell import shell_command
 
-from . import SAMPLE_DEFAULT
+from . import DERIVE, SAMPLE_DEFAULT
 
 if TYPE_CHECKING:
     import pyarrow
 
     from .client import TableClient
+    from .writing import Rows
 
 
 def read(
@@ -64,12 +69,15 @@ def read(
         client = stack.enter_context(_connect("raftlog.read", bootstrap_servers, client_config, timeout_s))
         import pyarrow
 
+        from .frame_table import as_frame
         from .frames import marked_for_pandas
         from .table import Cut, batches_of
 
         found = client.find(one_name(topic, "topic"), partitions)
         offsets = client.offsets_since(found, found.offsets, since_ms)
         table = client.open(found, events, registry=registry, sample=count, within=offsets)
+        table = as_frame(table)
+        warn_for_reader(client.session().properties, events.warn)
         stack.pop_all()
 
     def batches() -> Iterator[pyarrow.RecordBatch]:
@@ -97,8 +105,10 @@ def write(
     topic: str,
     frame: Any,
     *,
-    key: str | None = None,
+    key: str | Sequence[str] | None = None,
     schema: str | os.PathLike[str] | None = None,
+    create: bool = False,
+    partitioner: str | None = None,
     compression: str = "none",
     transactional_id: str | None = None,
     registry: str | None = None,
@@ -108,32 +118,71 @@ def write(
 ) -> Produced:
     """Write one record for each row of a table of pyarrow, Polars, pandas or DuckDB, or of any other Arrow stream. It needs the extra `tables`.
 
-    The columns are the fields of the value. `key` names the column that is also the key. Values are encoded with the newest schema of the
-    topic, or with the file `schema`, which is registered first. Without either, they are JSON. The columns that `read` adds are no fields:
-    they give a record its key, time and headers, or make it a tombstone.
+    The columns are the fields of the value. `key` names the column that is also the key, or several. Values are encoded with the newest
+    schema of the topic, or with the file `schema`, which is registered first. Without either, they are JSON. `schema="derive"` registers an
+    Avro schema with which `read` returns the frame's own types. With `create`, a missing topic is created, as by `raftlog produce`.
+
+    The columns that `read` adds are no fields: they give a record its key, time, headers and partition, or make it a tombstone.
 
     The other arguments and the errors are those of `read` and `Admin.produce`. It raises ClientError at a row that does not fit the schema.
     The rows before it stay in the topic, unless `transactional_id` makes all rows one transaction.
     """
     if not isinstance(schema, str | os.PathLike | None):
-        raise InvalidArgument(f"schema must be the path of a file, not {type(schema).__name__}")
+        raise InvalidArgument(f'schema must be the path of a file or "{DERIVE}", not {type(schema).__name__}')
+    if not isinstance(create, bool):
+        raise InvalidArgument(f"create must be True or False, not {type(create).__name__}")
+    key_columns = _key_columns(key)
     with _connect("raftlog.write", bootstrap_servers, client_config, timeout_s) as client, ExitStack() as stack:
         from .frames import stream_of
         from .writing import Rows
 
-        rows = Rows(stack.enter_context(stream_of(frame)), key_column=None if key is None else one_name(key, "key column"))
-        try:
-            client.find(one_name(topic, "topic"))  # No schema is registered for a topic that does not exist.
-        except NotFound as error:
-            raise NotFound(error.code, f"{error}; create it with: {shell_command('raftlog', 'topics', 'create', names=[topic])}") from None
-        schemas = client.registry_of_values(topic, rows.warn) if registry is None and schema is None else client.registry(registry)
-        if schemas is None and schema is not None:
-            raise InvalidArgument('a schema needs a registry; registry="local" keeps it in the cluster itself')
-        if schemas is not None:
-            records = rows.encoded(schemas, topic, None if schema is None else Path(schema), argument="schema=")
-        else:
-            records = rows.records()
-        return client.produce(topic, cast("Iterable[Record]", records), compression=compression, transactional_id=transactional_id)
+        rows = Rows(stack.enter_context(stream_of(frame)), key_columns)
+        exists = _check_topic(client, one_name(topic, "topic"), may_be_missing=create)  # No schema is registered for a wrong name.
+        partitioner = choose_partitioner(partitioner, client.session().properties)
+        records: Iterable[Any] = _records_of(rows, client, topic, schema, registry)
+        is_topic_new = False
+        if not exists:
+            records = chain(list(islice(records, 1)), records)  # Create no topic for a table that is not valid.
+            is_topic_new = client.create_topic(topic)
+        if rows.has_partitions:
+            records = Placement(records, is_topic_new, rows.warn)
+        return client.produce(topic, records, compression=compression, partitioner=partitioner, transactional_id=transactional_id)
+
+
+def _key_columns(key: object) -> list[str] | None:
+    """Raises InvalidArgument."""
+    if key is None:
+        return None
+    names = key if isinstance(key, list | tuple) and key else [key]
+    return [one_name(name, "key column") for name in names]
+
+
+def _check_topic(client: TableClient, topic: str, *, may_be_missing: bool) -> bool:
+    """Return True if the topic exists. Raises ClientError."""
+    try:
+        client.find(topic)
+    except NotFound as error:
+        if may_be_missing:
+            return False
+        command = shell_command("raftlog", "topics", "create", names=[topic])
+        raise NotFound(error.code, f"{error}; give create=True, or create it with: {command}") from None
+    return True
+
+
+def _records_of(rows: Rows, client: TableClient, topic: str, schema: str | os.PathLike[str] | None, url: str | None) -> Iterator[Any]:
+    """Return the records of the rows, in the schema that the arguments of `write` choose. Raises ClientError."""
+    if schema is None:
+        registry = client.registry_of_values(topic, rows.warn) if url is None else client.registry(url)
+        return rows.records() if registry is None else rows.encoded(registry, topic, None, argument="schema=")
+    registry = client.registry(url)
+    if registry is None and url is None and schema == DERIVE:
+        registry = client.registry(LOCAL)
+    if registry is None:
+        raise InvalidArgument('a schema needs a registry; registry="local" keeps it in the cluster itself')
+    if schema != DERIVE:
+        return rows.encoded(registry, topic, Path(schema), argument="schema=")
+    rows, derived = rows.with_derived_schema()
+    return rows.encoded(registry, topic, derived, argument="schema=")
 
 
 def _connect(feature: str, servers: Any, config: Any, timeout_s: float) -> TableClient:

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 from raftlog.admin.queries.groups import commit_offsets, committed_metadata
 from raftlog.admin.queries.offsets import OffsetChoice, bounds_of, choose_offsets, require
 from raftlog.admin.queries.partitions import PATTERN_CHARACTERS, no_such_topic, topics_of
+from raftlog.admin.queries.topics import ensure_topic
 from raftlog.client.errors import InvalidArgument, NotAuthorized, NotFound
 from raftlog.client.lookups import metadata_request
 from raftlog.client.session import Session
@@ -54,6 +55,10 @@ class TableClient(RecordAdmin):
             raise no_such_topic(name)
         bounds = bounds_of(self._brokers, chosen, is_committed=True)
         return Topic(name, described[name].topic_id or NO_UUID, {key.partition: range(*bounds[key]) for key in chosen})
+
+    def create_topic(self, name: str) -> bool:
+        """Create a topic as producing to it would, unless it exists. Return True if it was created."""
+        return ensure_topic(self._brokers, name)
 
     def offsets_since(self, topic: Topic, offsets: Offsets, since_ms: int | None) -> Offsets:
         """Leave out the start of each partition in which all records are older than a time."""
@@ -154,4 +159,6 @@ class TableClient(RecordAdmin):
         elif values.lacks_schemas and registry != NO_REGISTRY:
             fix = "name their registry" if find_registry() is None else "the registry does not have it"
             events.warn(f"{topic.name}: the values seem to have a schema, and stay bytes; {fix}")
-        return TopicTable(self.session(), topic, values=values.decoder(), keys=keys.decoder())
+        table = TopicTable(self.session(), topic, values=values.decoder(), keys=keys.decoder())
+        table.value_formats = values.formats
+        return table

@@ -16,10 +16,11 @@ import pyarrow as pa
 from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.records.reader import Events
 
-from .columns import TOMBSTONE
+from .columns import HEADERS, HEADERS_TYPE, TOMBSTONE
 from .duckdb_types import check_exportable, with_json
-from .formats.types import JSON, stored
+from .formats.types import DECIMAL_DIGITS_MAX, JSON, stored
 from .pandas_index import with_index
+from .record_columns import headers_of
 from .rows import TEXTS, is_one_of
 
 JSON_COLUMNS: Final = "raftlog.json_columns"  # The key in `attrs` of a pandas frame.
@@ -29,9 +30,10 @@ COMPARED_ROWS: Final = 4096
 def marked_for_pandas(schema: pa.Schema) -> pa.Schema:
     """Add metadata from which a pandas frame gets the names of the JSON columns. By default, pandas makes them plain strings."""
     names = {field.name: field.type == JSON for field in schema if stored(field.type) != field.type}  # False if the JSON is nested.
-    return (
-        schema.with_metadata({"pandas": json.dumps({"index_columns": [], "columns": [], "attributes": {JSON_COLUMNS: names}})}) if names else schema
-    )
+    if not names:
+        return schema
+    described = schema.pandas_metadata or {"index_columns": [], "columns": []}
+    return schema.with_metadata({"pandas": json.dumps(described | {"attributes": {JSON_COLUMNS: names}})})
 
 
 @contextmanager
@@ -40,7 +42,7 @@ def stream_of(frame: Any) -> Iterator[pa.RecordBatchReader]:
 
     It is closed at the end, because DuckDB runs no other query while a result is open.
     """
-    if not hasattr(frame, "__arrow_c_stream__"):
+    if not hasattr(frame, "__arrow_c_stream__") and not _is_a(frame, "polars", "LazyFrame"):
         raise InvalidArgument(f"frame must be a table of pyarrow, Polars, pandas or DuckDB, or another Arrow stream, not {type(frame).__name__}")
     is_relation, is_pandas = _is_a(frame, "duckdb", "DuckDBPyRelation"), _is_a(frame, "pandas", "DataFrame")
     with ExitStack() as stack:
@@ -48,9 +50,10 @@ def stream_of(frame: Any) -> Iterator[pa.RecordBatchReader]:
             if is_relation:
                 check_exportable(frame)
             elif is_pandas:
+                frame = _with_plain_headers(frame)
                 _check_objects(frame)
-            elif _is_a(frame, "polars", "DataFrame") and (objects := [name for name, kind in frame.schema.items() if kind.is_object()]):
-                raise InvalidArgument(f"column {objects[0]}: Polars can't export the type Object; convert it, for example to text")
+            elif _is_a(frame, "polars", "DataFrame") or _is_a(frame, "polars", "LazyFrame"):
+                frame = _exportable_polars(frame)
             stream = frame if isinstance(frame, pa.RecordBatchReader) else stack.enter_context(pa.RecordBatchReader.from_stream(frame))
         except ClientError:
             raise
@@ -76,6 +79,32 @@ def stream_of(frame: Any) -> Iterator[pa.RecordBatchReader]:
 def _is_a(frame: Any, package: str, name: str) -> bool:
     """This imports no package. A frame can't come from one that is not imported."""
     return isinstance(frame, getattr(sys.modules.get(package), name, ()))
+
+
+def _exportable_polars(frame: Any) -> Any:
+    """Compute a LazyFrame, and make decimals of the integers that Arrow does not have. Raises InvalidArgument, and errors of Polars."""
+    polars = sys.modules["polars"]
+    frame = frame.collect() if isinstance(frame, polars.LazyFrame) else frame
+    for name, kind in frame.schema.items():
+        if kind.is_object():
+            raise InvalidArgument(f"column {name}: Polars can't export the type Object; convert it, for example to text")
+        if str(kind) in ("Int128", "UInt128"):
+            decimals = frame[name].cast(polars.Decimal(DECIMAL_DIGITS_MAX, 0), strict=False)
+            if decimals.null_count() > frame[name].null_count():
+                raise InvalidArgument(f"column {name}: a number has more than {DECIMAL_DIGITS_MAX} digits; convert the column to text")
+            frame = frame.with_columns(decimals)
+        elif "Int128" in str(kind):
+            raise InvalidArgument(f"column {name}: Arrow has no type for the Int128 in {kind}; cast it to Decimal(38, 0)")
+    return frame
+
+
+def _with_plain_headers(frame: Any) -> Any:
+    """Give the headers of a pandas frame one form. Arrow would merge the names of dicts, and make bytes of names beside bytes."""
+    if list(frame.columns).count(HEADERS) != 1 or frame[HEADERS].dtype.name != "object":
+        return frame
+    given = [None if is_null else row for row, is_null in zip(frame[HEADERS], frame[HEADERS].isna(), strict=True)]
+    rows = [[{"key": name, "value": value} for name, value in headers_of(row)] for row in given]
+    return frame.assign(**{HEADERS: sys.modules["pandas"].arrays.ArrowExtensionArray(pa.array(rows, HEADERS_TYPE))})
 
 
 def _check_json(frame: Any, schema: pa.Schema) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterator
 from typing import Final
 
@@ -33,7 +34,8 @@ def with_index(stream: pa.RecordBatchReader, row_count: int | None) -> pa.Record
             kept[place] = field.with_name(str(names[field.name]))
         elif not (types.is_integer(field.type) or types.is_null(field.type)):
             raise InvalidArgument(f"the pandas index of type {field.type} has no name; name it with rename_axis(), or use reset_index(drop=True)")
-    schema = pa.schema([*kept.values(), *((name, pa.int64()) for name in ranges)])
+    metadata = {"pandas": json.dumps(described | {"index_columns": []})} if described else None  # It still has the types of pandas.
+    schema = pa.schema([*kept.values(), *((name, pa.int64()) for name in ranges)], metadata)
 
     def batches() -> Iterator[pa.RecordBatch]:
         start = 0

@@ -80,6 +80,11 @@ class Survey:
         }
 
     @property
+    def formats(self) -> list[Any]:
+        """The parsed schemas. The newest version comes first."""
+        return list(self._schemas.values())
+
+    @property
     def has_schemas(self) -> bool:
         return bool(self._schemas)
 

@@ -35,6 +35,7 @@ from .decoding import Decoder
 from .formats.shapes import Problems
 from .formats.types import VALUE, item_width_max
 from .scan import ROWS_MAX, Chunk, Offsets, Scanner, Topic, count_of
+from .split_keys import SplitKeys
 
 TIMES_MS: Final = range(-62_135_596_800_000, 253_402_300_800_000)  # From the year 1 to 9999. Python and many databases have no others.
 NO_TIME: Final = -1
@@ -57,6 +58,8 @@ class Cut:
 
 class TopicTable:
     """A topic with fixed ends and fixed columns. It can be read several times, also at once."""
+
+    value_formats: Sequence[Any] = ()  # The parsed schemas of the values, if they are known.
 
     def __init__(self, session: Session, topic: Topic, *, keys: Decoder, values: Decoder) -> None:
         self.topic = topic
@@ -137,12 +140,16 @@ def _latest(selected: Callable[[], Iterator[Chunk]], topic: str, events: Events)
             elif key is not None:
                 last.setdefault(partition, {})[key] = offset
     missing = sum(map(len, last.values()))
+    split_keys = SplitKeys(last)
     for raw, offsets in selected():
+        split_keys.add_tombstones(raw)
         rows = zip(*_lists(raw), strict=True)
         is_last = [key is None or last.get(partition, {}).get(key) == offset for partition, key, offset, _ in rows]
         found = raw.filter(pa.array(is_last, pa.bool_()))
         missing -= len(found) - found["key"].null_count
         yield Chunk(found, offsets)
+    if warning := split_keys.warning(topic):
+        events.warn(warning)
     if missing:
         events.warn(f"{topic}: {missing:,} keys are missing, because compaction has replaced their records with newer ones meanwhile; read again")
 

@@ -1,9 +1,11 @@
-"""Turns the rows of a table into records. The columns that the reader adds give a record its key, time and headers."""
+"""Turns the rows of a table into records. The columns that the reader adds give a record its key, time, headers and partition."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from functools import partial
+from itertools import chain, islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -11,64 +13,24 @@ import pyarrow as pa
 from pyarrow import types
 
 from raftlog.client.errors import ClientError, InvalidArgument
-from raftlog.records.formats.problems import Mismatch
+from raftlog.records.codec import Part, Schema, SchemaId
 from raftlog.records.reader import Events
 from raftlog.records.text import ANY_PARTITION, NOW, Record, Refuse
-from raftlog.text import exact_json
 
-from .columns import HEADERS, HEADERS_TYPE, KEY, OF_RECORD, ORIGINAL_NAME, RAW_KEY, RAW_VALUE, TIMESTAMP, TOMBSTONE, WHOLE_VALUE
-from .decoding import kind_of, shape_of
-from .formats.types import UNKNOWN, VALUE, Type
+from .columns import KEY, PARTITION, TIMESTAMP, TOMBSTONE
+from .decoding import kind_of
+from .formats.types import UNKNOWN, VALUE
+from .frame_schema import derive_schema
 from .protobuf_nulls import lost_null
-from .rows import BYTES, TEXTS, is_one_of, json_rows
+from .record_columns import RecordParts, parts_of
+from .row_forms import RowForms, Versions
+from .targets import Target, Texts
 
 if TYPE_CHECKING:
     from raftlog.records.registry import SchemaRegistry
 
 ROWS_PER_STEP: Final = 4096  # Only so many rows are Python objects at a time.
 EXTENSIONS: Final = ("arrow.json", "arrow.uuid")  # The stored values of other extension types may mean anything.
-EXACT_BITS: Final = {16: 11, 32: 24, 64: 53}  # A float of each width keeps integers of so many bits.
-OWN_TYPES: Final = {TIMESTAMP: pa.timestamp("ms", "UTC"), HEADERS: HEADERS_TYPE, TOMBSTONE: pa.bool_(), RAW_KEY: pa.binary(), RAW_VALUE: pa.binary()}
-
-
-@dataclass(frozen=True)
-class Target:
-    """The type that a schema gives to keys or values. It is UNKNOWN without a schema."""
-
-    type: Type = UNKNOWN
-    is_avro: bool = False
-    is_bare: bool = True  # True without a schema, and for a schema of strings. Text and bytes then stay as they are.
-
-    @classmethod
-    def of(cls, schema: Any) -> Target:
-        try:
-            return cls() if schema is None else cls(shape_of(schema).type, kind_of(schema) == "Avro", getattr(schema, "is_text", False))
-        except Mismatch:  # A Protobuf schema has no message. The codec will say so.
-            return cls()
-
-    def texts(self, batch: pa.RecordBatch, column: str) -> list[bytes | None]:
-        """Return one column as the codec takes it."""
-        if self.is_bare and is_one_of(batch[column].type, BYTES):
-            return list(batch[column].to_pylist())
-        values = [row[column] for row in json_rows(batch.select([column]), pa.struct({column: self.type}), is_avro=self.is_avro)]
-        return [None if value is None else exact_json.text_of(value).encode() if self.is_bare else exact_json.dumps(value) for value in values]
-
-    def keys(self, batch: pa.RecordBatch, column: str) -> list[bytes | None]:
-        """Equal numbers are the same key, because the other rows of a frame decide whether 1 is 1.0 or 1.00. Raises InvalidArgument."""
-        texts, array = self.texts(batch, column), batch[column]
-        array = array.dictionary_decode() if types.is_dictionary(array.type) else array
-        kind = array.type
-        if self.is_bare and types.is_decimal(kind):
-            return [text.rstrip(b"0").removesuffix(b".") if text and b"." in text else text for text in texts]
-        for row, number in enumerate(array.cast(pa.float64()).to_pylist() if self.is_bare and types.is_floating(kind) else ()):
-            if number is not None and number.is_integer():
-                if abs(number) >= 2 ** EXACT_BITS[kind.bit_width]:
-                    raise InvalidArgument(f"column {column}: the key {number} is a float that may be rounded; use a column of integers or text")
-                texts[row] = b"%d" % number
-        return texts
-
-
-NO_SCHEMA: Final = Target()
 
 
 @dataclass(frozen=True)
@@ -76,31 +38,59 @@ class Rows:
     """The rows of a table, and what all their records have in common. Raises InvalidArgument."""
 
     stream: pa.RecordBatchReader
-    key_column: str | None = None
+    key_column: str | Sequence[str] | None = None
     key: bytes | None = None
     headers: Sequence[tuple[str, bytes | None]] = ()
-    partition: int = ANY_PARTITION
+    partition: int | None = None  # None keeps the partition of each row that keeps its key.
     warn: Callable[[str], None] = Events().warn
 
     def __post_init__(self) -> None:
         names = self.stream.schema.names
         if len(set(names)) < len(names):
             raise InvalidArgument(f"the table has the column {max(names, key=names.count)!r} twice")
-        if self.key_column is not None and self.key_column not in names:
-            raise InvalidArgument(f"the table has no column {self.key_column!r} for the key; it has: {', '.join(names)}")
-        for field in self.stream.schema:
-            _check_type(field, field.name)
+        for name in self._key_columns:
+            if name not in names:
+                raise InvalidArgument(f"the table has no column {name!r} for the key; it has: {', '.join(names)}")
+        if len(set(self._key_columns)) < len(self._key_columns):
+            raise InvalidArgument("the key has a column twice")
+        self._check_types(has_extensions=True)
+
+    @property
+    def has_partitions(self) -> bool:
+        """True if records may have the partitions that their rows were read from."""
+        return self.partition is None and PARTITION in self.stream.schema.names
+
+    @property
+    def _key_columns(self) -> Sequence[str]:
+        if isinstance(self.key_column, str):
+            return [self.key_column]
+        if self.key_column is None and self.key is None and KEY in self.stream.schema.names:
+            return [KEY]
+        return self.key_column or ()
+
+    def with_derived_schema(self) -> tuple[Rows, Schema]:
+        """Return the same rows, and an Avro schema that keeps their types. This reads the first batch. Raises ClientError."""
+        first = list(islice(filter(len, self.stream), 1))
+        stream = pa.RecordBatchReader.from_batches(self.stream.schema, chain(first, self.stream))
+        return replace(self, stream=stream), derive_schema(stream.schema, first[0] if first else None)
 
     def encoded(
-        self, registry: SchemaRegistry, topic: str, schema_file: Path | None, refuse: Refuse | None = None, *, argument: str
+        self, registry: SchemaRegistry, topic: str, schema: Path | Schema | None, refuse: Refuse | None = None, *, argument: str
     ) -> Iterator[Record]:
         """Return the records in the schemas of a topic, see `SchemaRegistry.encode`. Raises ClientError, and so does the iterator."""
-        schema = registry.format_for(topic, schema_file, argument=argument)
-        keys = Target.of(next(map(registry.codec.format, registry.newest(topic, "key")), None))
-        records = self.records(keys, Target.of(schema))
-        if schema is not None and kind_of(schema) == "Protobuf":
-            records = self._with_checked_nulls(records, schema)
-        return registry.encode(records, topic, schema_file, refuse, argument=argument, is_exact=True)
+
+        def versions(part: Part, schema_id: SchemaId | None, *, may_be_older: bool) -> Versions | None:
+            is_from_topic = TOMBSTONE in self.stream.schema.names
+            return None if schema_id is None else Versions(registry, topic, part, schema_id, is_from_topic, may_be_older)
+
+        if isinstance(schema, Path):  # Register nothing for a table that is refused.
+            self._check_types(has_extensions=False)
+        values = versions("value", registry.id_for(topic, schema, argument=argument), may_be_older=schema is None)
+        keys = versions("key", next(iter(registry.newest(topic, "key")), None), may_be_older=True)
+        records = self.records(keys, values)
+        if values is not None and kind_of(values.chosen.schema) == "Protobuf":
+            records = self._with_checked_nulls(records, values.chosen.schema)
+        return registry.encode(records, topic, schema, refuse, argument=argument, is_exact=True)
 
     def _with_checked_nulls(self, records: Iterator[Record], schema: Any) -> Iterator[Record]:
         """The rows of a topic get only a warning, because there null also means that an older version of the schema lacks the field."""
@@ -114,76 +104,71 @@ class Rows:
                 warned.add(path)
             yield record
 
-    def records(self, keys: Target = NO_SCHEMA, values: Target = NO_SCHEMA) -> Iterator[Record]:
-        """Yield records whose values are JSON. Raises ClientError."""
-        for batch in self.stream:
-            for start in range(0, len(batch), ROWS_PER_STEP):
-                yield from self._records_of(batch.slice(start, ROWS_PER_STEP), keys, values)
+    def records(self, keys: Versions | None = None, values: Versions | None = None) -> Iterator[Record]:
+        """Return records whose values are JSON. Raises InvalidArgument, and the iterator raises ClientError."""
+        self._check_types(has_extensions=values is not None and values.chosen.target.frame is not None)
+        steps = (batch.slice(start, ROWS_PER_STEP) for batch in self.stream for start in range(0, len(batch), ROWS_PER_STEP))
+        return (record for batch in steps for record in self._records_of(batch, keys, values))
 
-    def _records_of(self, batch: pa.RecordBatch, key_target: Target, target: Target) -> Iterator[Record]:
-        fields = [name for name in batch.schema.names if name not in OF_RECORD]
-        values: Iterable[bytes | None]
-        if fields == [VALUE] and not types.is_struct(target.type) and (target != NO_SCHEMA or _is_whole(self.stream.schema)):
-            values = [b"null" if text is None and not target.is_bare else text for text in target.texts(batch, VALUE)]
-        else:
-            names = [_original_name(self.stream.schema.field(name)) for name in fields]
-            renamed = batch.select(fields).rename_columns(names if len(set(names)) == len(names) else fields)
-            values = map(exact_json.dumps, json_rows(renamed, target.type, is_avro=target.is_avro))
-        has_own_key = self.key_column is None and self.key is None and KEY in batch.schema.names
-        key_column = KEY if has_own_key else self.key_column
-        keys = [self.key] * len(batch) if key_column is None else key_target.keys(batch, key_column)
-        for key, value, time_ms, own_headers, is_tombstone, raw_key, raw_value in zip(keys, values, *_own_columns(batch), strict=True):
-            headers = [*((each["key"], each["value"]) for each in own_headers or ()), *self.headers]
-            if time_ms is not None and time_ms <= NOW:
-                raise ClientError(f"column {TIMESTAMP}: librdkafka can't send the timestamp {time_ms}")
-            if any(name is None or "\0" in name for name, _ in headers):
-                raise ClientError(f"column {HEADERS}: librdkafka can't send a header without a name, or with a zero byte in its name")
-            as_bytes: tuple[str, ...] = ()
-            if raw_key is not None and has_own_key:
-                key, as_bytes = raw_key, ("key",)
-            if raw_value is not None:
-                value, as_bytes = raw_value, (*as_bytes, "value")
-            if value is None and is_tombstone is False:
-                raise ClientError(f"column {VALUE}: null would be sent as a tombstone, but {TOMBSTONE} is false in its row")
-            yield Record(key, None if is_tombstone else value, headers, self.partition, time_ms or NOW, value or b"", as_bytes=as_bytes)
+    def _records_of(self, batch: pa.RecordBatch, key_versions: Versions | None, versions: Versions | None) -> Iterator[Record]:
+        values = RowForms(versions, lambda target: target.values(batch, self.stream.schema))
+        keys = RowForms(key_versions, partial(self._keys, batch))
+        own_keys = self._own_keys(batch, keys, key_versions)
+        has_other_forms = any(each is not None and each.has_other_forms for each in (key_versions, versions))
+        forms = {"key": keys, "value": values}
+        for row, parts in enumerate(parts_of(batch)):
+            key = keys.texts.rows[row]
+            record = self._record_of(key, values.texts.rows[row], parts, is_own_key=key == own_keys[row])
+            yield record._replace(other_forms=partial(_other_forms, forms, row)) if has_other_forms else record
+
+    def _keys(self, batch: pa.RecordBatch, target: Target) -> Texts:
+        return target.keys(batch, self._key_columns) if self._key_columns else Texts([self.key] * len(batch), UNKNOWN)
+
+    def _own_keys(self, batch: pa.RecordBatch, keys: RowForms, versions: Versions | None) -> Sequence[bytes | None]:
+        """Return the keys that the rows were read with."""
+        if self._key_columns == [KEY]:
+            return keys.texts.rows
+        if not self.has_partitions or KEY not in batch.schema.names:
+            return [None] * len(batch)
+        return RowForms(versions, lambda target: target.keys(batch, [KEY])).texts.rows
+
+    def _record_of(self, key: bytes | None, value: bytes | None, parts: RecordParts, *, is_own_key: bool) -> Record:
+        if parts.time_ms is not None and parts.time_ms <= NOW:
+            raise ClientError(f"column {TIMESTAMP}: librdkafka can't send the timestamp {parts.time_ms}")
+        headers = [*parts.headers, *self.headers]
+        if any("\0" in name for name, _ in self.headers):
+            raise ClientError("librdkafka can't send a header with a zero byte in its name")
+        as_bytes: tuple[str, ...] = ()
+        if parts.raw_key is not None and self.key_column is None and self._key_columns:
+            key, as_bytes = parts.raw_key, ("key",)
+        if parts.raw_value is not None:
+            value, as_bytes = parts.raw_value, (*as_bytes, "value")
+        if value is None and parts.is_tombstone is False:
+            raise ClientError(f"column {VALUE}: null would be sent as a tombstone, but {TOMBSTONE} is false in its row")
+        partition = self.partition
+        if partition is None and is_own_key:
+            partition = parts.partition
+        if partition is None or partition < 0:
+            partition = ANY_PARTITION
+        line = value or b""
+        return Record(key, None if parts.is_tombstone else value, headers, partition, parts.time_ms or NOW, line, as_bytes=as_bytes)
+
+    def _check_types(self, *, has_extensions: bool) -> None:
+        for field in self.stream.schema:
+            _check_type(field, field.name, has_extensions=has_extensions)
 
 
-def _check_type(field: pa.Field, column: str) -> None:
+def _other_forms(forms: Mapping[str, RowForms], row: int, part: str) -> Iterator[tuple[SchemaId, bytes]]:
+    return forms[part].others(row)
+
+
+def _check_type(field: pa.Field, column: str, *, has_extensions: bool) -> None:
     """Raises InvalidArgument. An extension type whose package is not imported has its name only in the metadata."""
     kind = field.type.value_type if types.is_dictionary(field.type) else field.type
     extension = getattr(kind, "extension_name", None) or (field.metadata or {}).get(b"ARROW:extension:name", b"").decode(errors="replace")
-    if extension and extension not in EXTENSIONS:
-        raise InvalidArgument(f"column {column}: the type {extension} is not supported; convert it, for example to text")
+    if extension and extension not in EXTENSIONS and not has_extensions:
+        raise InvalidArgument(f"column {column}: the type {extension} is not supported without a derived schema; convert it, for example to text")
     if types.is_struct(kind) and len(set(kind.names)) < kind.num_fields:
         raise InvalidArgument(f"column {column}: a struct has the field {max(kind.names, key=kind.names.count)!r} twice")
     for index in range(kind.num_fields):
-        _check_type(kind.field(index), column)
-
-
-def _original_name(field: pa.Field) -> str:
-    """Return the name without the underscores that the reader has added. A column that the user has renamed keeps its new name."""
-    original: str = (field.metadata or {}).get(ORIGINAL_NAME, field.name.encode()).decode(errors="replace")
-    return original if original.rstrip("_") == field.name.rstrip("_") else str(field.name)
-
-
-def _is_whole(schema: pa.Schema) -> bool:
-    """True if the only field, `value`, is sent as it is, and not in a JSON object. Raises InvalidArgument."""
-    marks = schema.field(VALUE).metadata or {}
-    if marks.get(ORIGINAL_NAME) == VALUE.encode() or not is_one_of(schema.field(VALUE).type, (*TEXTS, *BYTES)):
-        return False
-    if WHOLE_VALUE not in marks and TOMBSTONE in schema.names:
-        raise InvalidArgument(
-            f"the table no longer says whether the column {VALUE} is a field or the whole value; keep what was read in pyarrow, "
-            f"or drop the column {TOMBSTONE} to send it as the whole value, with null as a tombstone"
-        )
-    return True
-
-
-def _own_columns(batch: pa.RecordBatch) -> Iterator[list[Any]]:
-    """Yield the columns OWN_TYPES. Those that the table lacks are null. Raises InvalidArgument."""
-    for name, kind in OWN_TYPES.items():
-        try:
-            column = batch[name].cast(kind) if name in batch.schema.names else pa.nulls(len(batch), kind)
-        except pa.ArrowException as error:
-            raise InvalidArgument(f"column {name} must have the type {kind}: {error}") from None
-        yield (column.view(pa.int64()) if name == TIMESTAMP else column).to_pylist()
+        _check_type(kind.field(index), column, has_extensions=has_extensions)

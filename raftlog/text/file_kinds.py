@@ -11,6 +11,8 @@ BZIP2: Final = "compressed with bzip2"
 LZ4: Final = "compressed with lz4"
 ZIP: Final = "a ZIP archive or an Excel or OpenDocument file"
 PARQUET: Final = "a Parquet file"
+AVRO: Final = "an Avro file"
+ARROW: Final = "an Arrow file"
 
 SIGNATURES: Final = {  # Each is long enough that no text begins with it.
     b"\x1f\x8b\x08": GZIP,
@@ -33,9 +35,9 @@ SIGNATURES: Final = {  # Each is long enough that no text begins with it.
     b"\xd0\xcf\x11\xe0\xa1\xb1\x1a\xe1": "an old Excel or Word file",
     b"%PDF-": "a PDF file",
     b"PAR1\x15": PARQUET,
-    b"Obj\x01": "an Avro file",
+    b"Obj\x01": AVRO,
     b"ORC\x08": "an ORC file",
-    b"ARROW1\x00\x00": "an Arrow file",
+    b"ARROW1\x00\x00": ARROW,
     b"SQLite format 3\x00": "an SQLite database",
 }
 

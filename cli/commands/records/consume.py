@@ -15,6 +15,7 @@ from raftlog.client.brokers import Brokers
 from raftlog.client.errors import InvalidArgument
 from raftlog.client.time_arguments import parse_timestamp
 from raftlog.records.filters import compile_filter
+from raftlog.records.ignored_properties import warn_for_reader
 from raftlog.records.ranges import find_range
 from raftlog.records.reader import ISOLATIONS, READ_COMMITTED, READ_UNCOMMITTED, Reader, Selection, Tail
 from raftlog.records.share_reader import ACCEPT, REJECT, RELEASE, ShareReader
@@ -136,6 +137,7 @@ def consume(
         raise InvalidArgument(f"--isolation must be {' or '.join(ISOLATIONS)}, not {isolation!r}")
     if share_group is None and (accept or release or reject):
         raise InvalidArgument("--accept, --release and --reject need --share-group")
+    warn_for_reader(session.properties, print_error)
     if output is not None:
         others = (offset, tail, key, grep, where or None, group, share_group, count, form, follow or pretty or None)
         if len(topics) > 1 or isolation != READ_COMMITTED or any(other is not None for other in others):

@@ -8,24 +8,25 @@ from contextlib import ExitStack, nullcontext
 from dataclasses import replace
 from itertools import chain, islice
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, BinaryIO
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from raftlog.admin.connected import connect
 from raftlog.admin.queries.topics import ensure_topic
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import InvalidArgument
-from raftlog.extras import needed_for
 from raftlog.records.copies import with_partitions
 from raftlog.records.delivery_problems import NEEDS_KEY
-from raftlog.records.input import AS_BYTES, Layout, is_parquet, lines_from, opened, table_options
+from raftlog.records.input import AS_BYTES, Layout, lines_from, opened, table_kind, table_options
+from raftlog.records.partitioners import choose_partitioner
+from raftlog.records.placement import Placement
 from raftlog.records.producers import ALL_REPLICAS, COMPRESSIONS, DELIVERY_TIMEOUT_S_DEFAULT, has_topic, open_producer
 from raftlog.records.rejects import Rejects
 from raftlog.records.sender import POLL_EVERY, Sender, TransactionalSender
-from raftlog.records.text import ANY_PARTITION, Headers
+from raftlog.records.text import Headers
 from raftlog.system.files import can_seek
 from raftlog.system.terminal import END_OF_INPUT_KEYS
+from raftlog.tables import DERIVE
 from raftlog.text.compression import READABLE
 from raftlog.text.decoding import encode_argument
 from raftlog.text.shell import shell_command
@@ -35,13 +36,11 @@ from ...exits import EXIT_FAILED
 from ...options import TopicArgument, parse_pair
 from ...terminal.output import print_error, print_json, print_text, progress_bar
 from .registry_option import RegistryOption, open_registry
+from .table_input import records_of_rows, registry_for_rows, table_rows
 from .table_options import ColumnsOption, DelimiterOption, HeaderLineOption, ShortRowsOption, parse_columns
 
 if TYPE_CHECKING:
     from confluent_kafka import KafkaError
-
-    from raftlog.records.registry import SchemaRegistry
-    from raftlog.tables.writing import Rows
 
 
 def register(app: typer.Typer) -> None:
@@ -53,6 +52,7 @@ def register(app: typer.Typer) -> None:
         "produce orders --key-field customer.id --file orders.json",
         "produce orders --csv --key-field id --file orders.csv.gz",
         "produce orders --key-field id --file orders.parquet",
+        "produce orders --key-field id --partitioner java --schema derive --file orders.arrow",
         "consume orders --json | raftlog produce copy --json-lines",
         "produce orders --json-lines --file orders.json --rejects refused.json",
         "produce orders --transactional-id import-7 --file orders.txt",
@@ -64,7 +64,10 @@ def produce(
     session: CommandSession,
     topic: TopicArgument,
     file: Annotated[
-        Path | None, typer.Option("--file", "-f", help=f"Read a file, which may be compressed ({READABLE}). Each row of a Parquet file is a record.")
+        Path | None,
+        typer.Option(
+            "--file", "-f", help=f"Read a file, which may be compressed ({READABLE}). Each row of a Parquet, Arrow or Avro file is a record."
+        ),
     ] = None,
     encoding: Annotated[
         str | None,
@@ -106,7 +109,18 @@ def produce(
     partition: Annotated[
         int | None,
         typer.Option(
-            "--partition", "-p", min=-1, help="The partition of all records; -1 chooses it by the key. Default: the one in the JSON line, or else -1."
+            "--partition",
+            "-p",
+            min=-1,
+            help="The partition of all records; -1 chooses it by the key. Default: the one in the JSON line or the row, or else -1.",
+        ),
+    ] = None,
+    partitioner: Annotated[
+        str | None,
+        typer.Option(
+            "--partitioner",
+            metavar="NAME",
+            help="How keys choose partitions: `java` or `librdkafka`. Default: `partitioner` of the client properties, or else librdkafka.",
         ),
     ] = None,
     rate: Annotated[float | None, typer.Option("--rate", min=0.001, help="Limit the number of records per second.")] = None,
@@ -133,7 +147,8 @@ def produce(
         Path | None,
         typer.Option(
             "--schema",
-            help="With --registry: register this schema for the values. The name ends in .avsc, .json or .proto. Default: the topic's newest schema.",
+            help="With --registry: register this schema for the values. The name ends in .avsc, .json or .proto. "
+            f"`{DERIVE}` takes the types of a Parquet, Arrow or Avro file. Default: the topic's newest schema.",
         ),
     ] = None,
 ) -> int:
@@ -156,11 +171,13 @@ def produce(
         headers=parse_headers(header),
         partition=partition,
         tombstones=tombstones,
+        has_schema=registry is not None,
         table=table_options(delimiter, parse_columns(columns), header_line, short_rows=short_rows, csv=csv),
     )
     if rejects_file is not None and transactional_id is not None:
         raise InvalidArgument("--rejects and --transactional-id exclude each other: a transaction is sent as a whole, or not at all")
-    if schema is not None and registry is None:
+    partitioner = choose_partitioner(partitioner, session.properties)
+    if schema is not None and registry is None and str(schema) != DERIVE:
         raise InvalidArgument("--schema needs --registry")
     if file is not None and os.path.isdir(file) and next(file.rglob("*.parquet"), None):
         pattern = f"{file.as_posix()}/**/*.parquet".replace("'", "''")
@@ -173,16 +190,19 @@ def produce(
         ExitStack() as stack,
     ):
         refuse = None if rejects is None else rejects.add
-        rows = parquet_rows(source, layout, encoding) if file is not None and encoding != AS_BYTES and is_parquet(source) else None
-        if rows is None:
+        kind = table_kind(source) if file is not None and encoding != AS_BYTES else None
+        has_partitions = False
+        if kind is not None:
+            rows, own_schema = table_rows(source, kind, layout, encoding)
+            has_partitions = rows.has_partitions
+            found = registry_for_rows(session, stack, topic, registry, schema)
+            records = records_of_rows(rows, found, topic, own_schema if str(schema) == DERIVE and own_schema else schema, refuse)
+        elif str(schema) == DERIVE:
+            raise InvalidArgument(f"--schema {DERIVE} needs a Parquet, Arrow or Avro file; `raftlog sql --output` makes one of CSV or JSON")
+        else:
             lines = source if interactive else lines_from(source, encoding, name="the input" if file is None else None)
             records = layout.records(lines, note=print_error, rejects=rejects)
-        else:
-            found = registry_for_rows(session, stack, topic, registry)
-            if found is None and schema is not None:
-                raise InvalidArgument(f"--schema and --registry {registry} exclude each other")
-            records = rows.records() if found is None else rows.encoded(found, topic, schema, refuse, argument="--schema ")
-        if rows is None and registry is not None:
+        if kind is None and registry is not None:
             schemas = open_registry(session, registry)
             first = list(islice(records, 1)) if json_lines and not interactive else []
             original = first[0].source if first else ""
@@ -196,15 +216,20 @@ def produce(
             delivery_timeout_s=delivery_timeout_s,
             transactional_id=transactional_id,
             lingers=not interactive,
+            partitioner=partitioner,
+            warn=print_error,
         )
+        is_topic_new = False
         if not has_topic(producer, topic, timeout_s=session.timeout_s):
             if not interactive:  # Create no topic for input that is not valid.
                 records = chain(list(islice(records, 1)), records)
             with Brokers(session) as brokers:
-                if ensure_topic(brokers, topic):
+                if is_topic_new := ensure_topic(brokers, topic):
                     note(f"created topic {topic}, which did not exist")
                     if json_lines and partition is None:
                         records = with_partitions(session, producer, topic, records, note=note)
+        if has_partitions:
+            records = Placement(records, is_topic_new, print_error, note).placed(records, session, producer, topic)
         quiet = replace(session, shows_waiting=False)  # There is a progress bar.
         if transactional_id is None:
             sender = Sender(quiet, producer, topic, acks=acks, rejects=rejects, warn=print_error, advise=advise)
@@ -227,26 +252,6 @@ def produce(
             if problem is not None:
                 raise problem
     return 0 if sender.is_complete else EXIT_FAILED
-
-
-def parquet_rows(source: BinaryIO, layout: Layout, encoding: str | None) -> Rows:
-    """Raises ClientError."""
-    if layout.is_csv or layout.is_json_lines or layout.key_separator is not None or layout.tombstones or encoding is not None:
-        raise InvalidArgument(f"{source.name} is a Parquet file, which excludes --csv, --json-lines, --key-separator, --tombstones and --encoding")
-    with needed_for("a Parquet file", extra="tables"):
-        from raftlog.tables.files import read_parquet
-        from raftlog.tables.writing import Rows
-    partition = ANY_PARTITION if layout.partition is None else layout.partition
-    return Rows(read_parquet(source), layout.key_field, layout.key, layout.headers, partition, print_error)
-
-
-def registry_for_rows(session: CommandSession, stack: ExitStack, topic: str, url: str | None) -> SchemaRegistry | None:
-    """Choose the registry for a Parquet file as `raftlog.write` does. Raises ClientError."""
-    from raftlog.tables.client import NO_REGISTRY, TableClient
-
-    if url is None:
-        return stack.enter_context(connect(TableClient, session)).registry_of_values(topic, print_error)
-    return None if url == NO_REGISTRY else open_registry(session, url)
 
 
 def check_options(acks: str, compression: str) -> None:

@@ -71,7 +71,7 @@ def reassign(
         (cancel and is_planned, "--cancel excludes --to-brokers and --replication-factor: partitions return to their previous brokers"),
         ((generate or execute or verify) and not has_target, "give a plan: topics with --to-brokers or --replication-factor, or a file with --plan"),
         (throttle_bytes is not None and not execute, "--throttle needs --execute"),
-        (watch and (generate or cancel), "--watch excludes --generate and --cancel"),
+        (watch and generate, "--watch excludes --generate"),
         (save_current is not None and not execute, "--save-current needs --execute"),
     ):
         if is_wrong:

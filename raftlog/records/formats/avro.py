@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import cached_property
 
 from raftlog.registry.formats.avro import Avro as AvroSchema
 
+from .avro_earlier import EarlierReader, may_differ, starts_with_length
 from .avro_reader import Reader
 from .avro_unions import Types
 from .avro_writer import Writer
@@ -18,15 +20,31 @@ class Avro:
         self.root = AvroSchema(schema, references, is_new=False).root
         self.types = Types()
         self.is_text = self.root.kind == "string"
-        self._is_bytes = self.root.kind == "bytes"  # Confluent's format has these without their length.
+        self.is_bytes = self.root.kind == "bytes"  # Confluent's format has these without their length.
 
     def to_json(self, data: bytes) -> bytes:
-        value = Reader(self.types, varint(zigzag(len(data))) + data if self._is_bytes else data).whole(self.root)
+        return self._read(Reader, data)
+
+    def to_earlier_json(self, data: bytes) -> bytes:
+        """Return the value as earlier releases have printed it."""
+        return self._read(EarlierReader, data)
+
+    @cached_property
+    def has_earlier_json(self) -> bool:
+        """False if `to_earlier_json` is always the same as `to_json`."""
+        return may_differ(self.root, self.types)
+
+    def may_have_length(self, data: bytes) -> bool:
+        """True if an earlier release may have written these bytes, with a length that is now read as a part of the value."""
+        return self.is_bytes and starts_with_length(data)
+
+    def _read(self, reader: type[Reader], data: bytes) -> bytes:
+        value = reader(self.types, varint(zigzag(len(data))) + data if self.is_bytes else data).whole(self.root)
         return str(value).encode() if self.is_text else json_of(value)
 
     def from_json(self, text: bytes, *, is_exact: bool = False) -> bytes:
         data = Writer(self.types, len(text), is_exact=is_exact).whole(self.root, string_of(text) if self.is_text else parsed(text))
-        return data[varint_at(data, 0)[1] :] if self._is_bytes else data
+        return data[varint_at(data, 0)[1] :] if self.is_bytes else data
 
     def from_cells(self, cells: Mapping[str, Cell]) -> bytes:
         return Writer(self.types, size_of(cells)).whole(self.root, dict(cells))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import struct
+from collections.abc import Iterator
 from typing import Any, Final
 
 from raftlog.registry.formats.avro_types import AvroType
@@ -36,6 +37,17 @@ class Reader:
             raise Mismatch(f"{len(self._data) - self._place:,} of its {len(self._data):,} bytes are left over")
         return value
 
+    def all_of(self, avro: AvroType, count: int) -> Iterator[Any]:
+        """Yield the values of a block of a container file. Each has the limits of one record."""
+        for _ in range(count):
+            self._budget = Budget(len(self._data) - self._place)
+            try:
+                yield self._value(avro, 1)
+            except IndexError:
+                raise ends_early() from None
+        if self._place < len(self._data):
+            raise Mismatch(f"{len(self._data) - self._place:,} bytes of a block are left over")
+
     def _value(self, avro: AvroType, depth: int) -> Any:
         kind = avro.kind
         if kind == "string":
@@ -44,7 +56,7 @@ class Reader:
             index = self._index(len(avro.branches), "branch")
             if avro.branches[index].kind == "null":
                 return None
-            return self._types.unions[avro].shown(index, self._value(avro.branches[index], depth), self._budget)
+            return self._in_union(avro, index, self._value(avro.branches[index], depth))
         if kind == "long" or kind == "int":
             number = self._number()
             if number not in RANGES[kind]:
@@ -72,6 +84,9 @@ class Reader:
             return None
         found = self._logical(avro, self._take(avro.size if kind == "fixed" else self._number()))
         return found.decode("latin-1") if isinstance(found, bytes) else found
+
+    def _in_union(self, avro: AvroType, index: int, value: Any) -> Any:
+        return self._types.unions[avro].shown(index, value, self._budget)
 
     def _logical(self, avro: AvroType, stored: Any) -> Any:
         logical = self._types.logical[avro]

@@ -160,6 +160,8 @@ class Writer:
     def _choices(self, union: Union, value: Any) -> Iterator[tuple[int, Any]]:
         """Yield the branches to try, each with its value: first the one that is meant, then those that may take what people write."""
         meant = None
+        if self._is_exact and union.is_simple and "map" in union.names and union.named(value) is not None:
+            yield union.names.index("map"), value  # A table has the map itself, even if its only key is "null".
         if not self._is_default:
             given = value
             if type(value) is Cell:  # It is a string if the union has one.

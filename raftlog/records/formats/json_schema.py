@@ -44,6 +44,10 @@ class JsonSchema:
             raise Mismatch(problem)
         return written
 
+    def places_of_problems(self, text: bytes) -> set[tuple[str | int, ...]]:
+        """Return the names and indexes that lead to each part of this JSON that the schema refuses. Raises ValueError."""
+        return self._schema.places_of_problems(_to_check(text))
+
     def from_cells(self, cells: Mapping[str, Cell]) -> bytes:
         """Each cell gets the first of its meanings that the schema has no objection to."""
         meanings = {name: _meanings(cell) for name, cell in cells.items()}

@@ -20,6 +20,7 @@ NULL_WORDS: Final = frozenset({"null", "na", "n/a", "#n/a", "nan", "nat", "none"
 TRUTH: Final = {**dict.fromkeys(("true", "t", "yes", "y", "1", "1.0"), True), **dict.fromkeys(("false", "f", "no", "n", "0", "0.0"), False)}
 NUMBER: Final = re.compile(r"[+-]?(?:[0-9]++\.?[0-9]*+|\.[0-9]++)(?:[eE][+-]?[0-9]{1,9})?")
 NOT_FINITE: Final = re.compile(r"(?i)[+-]?(?:nan|inf|infinity)")
+NOT_FINITE_NAMES: Final = frozenset({"NaN", "Infinity", "-Infinity"})  # The strings of `name_of_float`.
 HEX: Final = re.compile(r"(?:\\x|0x)((?:[0-9a-fA-F]{2})*+)")  # PostgreSQL writes bytes in the first way, MySQL and SQL Server in the second.
 SHORTENED_DIGITS_MIN: Final = 12  # Spreadsheets show such numbers as 1.23457E+11, and export what they show.
 NUMBER_CHARS_MAX: Final = 4000

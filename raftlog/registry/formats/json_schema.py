@@ -51,6 +51,10 @@ class JsonSchema:
         """Return the first thing that is wrong with a value of `json.loads`, with its place. Raises ValueError beyond the limits."""
         return next(map(str, self._problems(value)), None)
 
+    def places_of_problems(self, value: Any) -> set[tuple[str | int, ...]]:
+        """Return the names and indexes that lead to each part of a value that is wrong. Raises ValueError."""
+        return {tuple(problem.path) for problem in self._problems(value)}
+
     def problems_by_field(self, value: Any) -> dict[str | None, str]:
         """Return the first problem of each property of an object, and under None that of the object itself. Raises ValueError."""
         found: dict[str | None, str] = {}

@@ -13,7 +13,7 @@ from msgspec import Raw
 from pyarrow import types
 
 from raftlog.records.formats.problems import Mismatch
-from raftlog.records.formats.values import decimal_of
+from raftlog.records.formats.values import NOT_FINITE_NAMES, decimal_of
 
 from .json_values import DATE, DOUBLE_WHOLE_MAX, INT64, TIME, exact_double
 from .types import DECIMAL_DIGITS_MAX, DEPTH_MAX, FIELDS_MAX, JSON, NESTED_FIELDS_MAX, UNKNOWN, Type, fields_of
@@ -32,6 +32,7 @@ class Guess:
         self._is_irregular = self._depth > DEPTH_MAX
         self._is_int64 = self._is_double = self._is_time = self._is_date = True
         self._has_nanoseconds = False
+        self._is_not_finite = True  # Each string is the name of a number.
         self._whole_digits = self._scale = 0
 
     def add(self, values: Sequence[Any]) -> None:
@@ -46,6 +47,7 @@ class Guess:
                 self._item = self._item or Guess(self)
                 self._item.add(list(chain.from_iterable(alike)))
             elif form is str:
+                self._is_not_finite = self._is_not_finite and NOT_FINITE_NAMES.issuperset(alike)
                 self._is_date = self._is_date and all(map(DATE.fullmatch, alike))
                 times = list(map(TIME.fullmatch, alike)) if self._is_time and TIME.fullmatch(alike[0]) else [None]
                 self._is_time = all(times)
@@ -85,6 +87,8 @@ class Guess:
 
     def type(self, declared: Type = UNKNOWN) -> Type:
         """Return the type for these values. A `declared` type stays, except that it gains fields and digits that the values have."""
+        if declared == UNKNOWN and self._is_not_finite and self._is_double and {str} < set(self._forms) <= {str, int, Raw}:
+            return pa.float64()
         is_open = declared == UNKNOWN and not self._is_irregular
         if types.is_struct(declared) or (is_open and self._forms == {dict}):
             if self._is_irregular and not declared.num_fields:

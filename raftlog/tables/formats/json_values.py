@@ -15,7 +15,7 @@ from msgspec import Raw
 from pyarrow import types
 
 from raftlog.records.formats.problems import Mismatch, is_not, quoted
-from raftlog.records.formats.values import decimal_of, integer_of, utf_8_of
+from raftlog.records.formats.values import NOT_FINITE_NAMES, decimal_of, integer_of, utf_8_of
 
 from .shapes import Columns, Problems, Shape, fitting, list_shape, map_shape, struct_shape
 from .types import PER_SECOND, UNKNOWN, Type, integers_of, stored, struct_of
@@ -38,6 +38,8 @@ def json_shape(kind: Type) -> Shape:
         return map_shape(json_shape(pa.string()), json_shape(kind.item_type), partial(_instance, dict, "object"))
     if types.is_list(kind):
         return list_shape(json_shape(kind.value_type), partial(_instance, list, "list"))
+    if kind == pa.float64():  # `write` sends strings for the numbers that JSON lacks.
+        return Shape(kind, lambda value: float(value) if type(value) is str and value in NOT_FINITE_NAMES else exact_double(value))
     if types.is_integer(kind):
         allowed, name = integers_of(kind), str(kind)
         return Shape(kind, lambda value: integer_of(_number(value, name), allowed, name))
@@ -45,7 +47,7 @@ def json_shape(kind: Type) -> Shape:
         return Shape(kind, lambda value: fitting(decimal_of(_number(value, "decimal"), "decimal"), kind))
     if types.is_timestamp(kind) and kind.tz:
         return Shape(kind, partial(_timestamp_of, kind))
-    parse = {pa.float64(): exact_double, pa.string(): utf_8_of, pa.binary(): utf_8_of, pa.date32(): _date_of}.get(kind)
+    parse = {pa.string(): utf_8_of, pa.binary(): utf_8_of, pa.date32(): _date_of}.get(kind)
     return Shape(kind, partial(_instance, bool, "bool")) if kind == pa.bool_() else Shape(UNKNOWN) if parse is None else Shape(kind, parse)
 
 

@@ -1,0 +1,62 @@
+"""The input of `raftlog produce` if it is a Parquet, Arrow or Avro file. The packages of the extra `tables` are imported only then."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import ExitStack
+from pathlib import Path
+from typing import TYPE_CHECKING, BinaryIO
+
+from raftlog.admin.connected import connect
+from raftlog.client.errors import InvalidArgument
+from raftlog.extras import needed_for
+from raftlog.records.input import Layout
+from raftlog.records.registry_access import LOCAL
+from raftlog.records.text import Record, Refuse
+from raftlog.tables import DERIVE
+
+from ...command import CommandSession
+from ...terminal.output import print_error
+from .registry_option import open_registry
+
+if TYPE_CHECKING:
+    from raftlog.records.codec import Schema
+    from raftlog.records.registry import SchemaRegistry
+    from raftlog.tables.writing import Rows
+
+
+def table_rows(source: BinaryIO, kind: str, layout: Layout, encoding: str | None) -> tuple[Rows, Schema | None]:
+    """Return the rows of a file, and its own schema if it is Avro. Raises ClientError."""
+    if layout.is_csv or layout.is_json_lines or layout.key_separator is not None or layout.tombstones or encoding is not None:
+        raise InvalidArgument(f"{source.name} is {kind}, which excludes --csv, --json-lines, --key-separator, --tombstones and --encoding")
+    with needed_for(kind, extra="tables"):
+        from raftlog.tables.row_files import read_rows
+        from raftlog.tables.writing import Rows
+    file = read_rows(source, kind)
+    key_columns = None
+    if layout.key_field is not None:
+        key_columns = [layout.key_field] if layout.key_field in file.rows.schema.names else layout.key_field.split(",")
+    return Rows(file.rows, key_columns, layout.key, layout.headers, layout.partition, print_error), file.schema
+
+
+def registry_for_rows(session: CommandSession, stack: ExitStack, topic: str, url: str | None, schema: Path | None) -> SchemaRegistry | None:
+    """Choose the registry for a table as `raftlog.write` does. Raises ClientError."""
+    from raftlog.tables.client import NO_REGISTRY, TableClient
+
+    if url == NO_REGISTRY and schema is not None:
+        raise InvalidArgument(f"--schema and --registry {url} exclude each other")
+    if url is not None:
+        return None if url == NO_REGISTRY else open_registry(session, url)
+    client = stack.enter_context(connect(TableClient, session))
+    if schema is None:
+        return client.registry_of_values(topic, print_error)
+    return client.registry(None) or client.registry(LOCAL)
+
+
+def records_of_rows(rows: Rows, registry: SchemaRegistry | None, topic: str, schema: Path | Schema | None, refuse: Refuse | None) -> Iterator[Record]:
+    """Raises ClientError, and so does the iterator."""
+    if registry is None:
+        return rows.records()
+    if schema == Path(DERIVE):
+        rows, schema = rows.with_derived_schema()
+    return rows.encoded(registry, topic, schema, refuse, argument="--schema ")

@@ -1,0 +1,84 @@
+"""The rows of a table that was read from a topic return to their partitions, as far as the topic that gets them has these."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from itertools import chain, islice
+from typing import TYPE_CHECKING, Final
+
+from raftlog.client.brokers import Brokers
+from raftlog.client.session import Session
+from raftlog.text.display import counted
+
+from .copies import with_partitions
+from .partitioners import java_partition, librdkafka_partition
+from .text import ANY_PARTITION, Record
+
+if TYPE_CHECKING:
+    from confluent_kafka import Producer
+
+AHEAD_RECORDS_MAX: Final = 50_000  # The first records are held back, to see whether the topic has all their partitions.
+AHEAD_BYTES_MAX: Final = 16 * 2**20
+KEYS_COMPARED: Final = range(10, 200)  # Fewer keys may agree with a partitioner by chance.
+
+
+@dataclass(frozen=True)
+class Placement:
+    """Records with the partitions that they were read from. `is_topic_new` means that the topic was created for them."""
+
+    records: Iterable[Record]
+    is_topic_new: bool
+    warn: Callable[[str], None]
+    note: Callable[[str], None] = lambda text: None
+
+    def __iter__(self) -> Iterator[Record]:
+        return iter(self.records)
+
+    def placed(self, records: Iterable[Record], session: Session, producer: Producer, topic: str) -> Iterator[Record]:
+        """Return the records with partitions that the topic has. Raises ClientError, and so does the iterator."""
+        if self.is_topic_new:
+            return with_partitions(session, producer, topic, records, note=self.note, is_table=True)
+        with Brokers(session) as brokers:
+            (described,) = brokers.retry(lambda: brokers.metadata([topic])).topics
+        return within(iter(records), topic, len(described.partitions), self.warn)
+
+
+def within(records: Iterator[Record], topic: str, partition_count: int, warn: Callable[[str], None]) -> Iterator[Record]:
+    """Yield the records for a topic with so many partitions. If it has too few, the keys choose them."""
+    ahead = _first_of(records)
+    needed_count = 1 + max((record.partition for record in ahead), default=ANY_PARTITION)
+    is_kept = needed_count <= partition_count
+    partitions = counted(partition_count, "partition")
+    if is_kept and _are_hashed(ahead, needed_count) and not _are_hashed(ahead, partition_count):
+        warn(
+            f"{topic} has {partitions}, but the rows keep their _partition of a topic with {needed_count}; "
+            "other producers will send these keys elsewhere, unless you drop that column"
+        )
+    has_warned = False
+    for record in chain(ahead, records):
+        if record.partition >= partition_count and not has_warned:
+            has_warned = True
+            which = "the rows of other partitions" if is_kept else "all rows"
+            warn(f"{topic} has only {partitions}, so the keys choose the partitions of {which}; drop the column _partition to avoid this warning")
+        yield record if is_kept and record.partition < partition_count else record._replace(partition=ANY_PARTITION)
+
+
+def _first_of(records: Iterator[Record]) -> list[Record]:
+    first = []
+    size_bytes = 0
+    for record in islice(records, AHEAD_RECORDS_MAX):
+        first.append(record)
+        size_bytes += len(record.key or b"") + len(record.value or b"")
+        if size_bytes >= AHEAD_BYTES_MAX:
+            break
+    return first
+
+
+def _are_hashed(records: Sequence[Record], partition_count: int) -> bool:
+    """True if one of the usual partitioners gives these keys their partitions in a topic with so many."""
+    places = {record.key: record.partition for record in records if record.key and record.partition != ANY_PARTITION}
+    compared = list(islice(places.items(), KEYS_COMPARED.stop))
+    if len(compared) < KEYS_COMPARED.start:
+        return False
+    return any(all(choose(key, partition_count) == partition for key, partition in compared) for choose in (java_partition, librdkafka_partition))

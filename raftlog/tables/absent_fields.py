@@ -1,0 +1,107 @@
+"""A table has null where a record had no field. These functions leave such nulls out again, so that the row fits a schema.
+
+Only the fields of structs can be absent. A null in a list, in a map or in a column of JSON is a value, and stays.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from functools import lru_cache
+from typing import Any, Final, NamedTuple, TypeAlias
+
+from pyarrow import types
+
+from raftlog.records.formats.values import parsed
+from raftlog.registry.formats.avro_types import AvroField, AvroType
+from raftlog.text import exact_json
+
+from .decoding import kind_of
+from .formats.types import Type
+from .rows import LISTS, is_one_of
+
+Place: TypeAlias = tuple[str | int, ...]  # The names and indexes that lead to a field.
+IsAbsent: TypeAlias = Callable[[Place, dict[str, Any]], bool]  # It takes the place of a null, and the object that has it.
+
+SCHEMAS_KEPT_MAX: Final = 16
+
+
+class Cell(NamedTuple):
+    """A key or a value as JSON, and its type in the table."""
+
+    text: bytes
+    type: Type
+
+    def without(self, is_absent: IsAbsent) -> bytes:
+        return exact_json.dumps(_without(parsed(self.text), self.type, is_absent, ()))
+
+
+def as_absent(cell: Cell, schema: Any) -> Iterator[bytes]:
+    """Yield the forms of a cell that lack the nulls for which a schema has no room. Those that keep the most come first."""
+    if kind_of(schema) == "Avro":
+        yield cell.without(lambda place, _: _avro_field(schema.root, place) is None)
+        return
+    if kind_of(schema) == "JsonSchema":
+        with suppress(ValueError):  # The codec has said why.
+            refused = schema.places_of_problems(cell.text)
+            yield cell.without(lambda place, _: place in refused)
+        # A problem with `oneOf` or `additionalProperties` has the place of the object, and not of the field.
+        required = _required_names(schema)
+        yield cell.without(lambda place, _: not any(place[-1] in names for names in required))
+        yield cell.without(lambda place, fields: place[-1] not in _most_filled(required, fields))
+    yield cell.without(lambda place, _: True)
+
+
+def with_defaults(cell: Cell, schema: Any) -> bytes:
+    """Return the form in which an Avro schema gives its default to each null that it can't keep, as it does for older records."""
+
+    def is_absent(place: Place, _: object) -> bool:
+        field = _avro_field(schema.root, place)
+        return field is None or (field.has_default and all(kind.kind != "null" for kind in (field.type, *field.type.branches)))
+
+    return cell.without(is_absent)
+
+
+def _without(value: Any, kind: Type, is_absent: IsAbsent, place: Place) -> Any:
+    if isinstance(value, dict) and types.is_struct(kind):
+        kept = (name for name in value if value[name] is not None or not is_absent((*place, name), value))
+        return {name: _without(value[name], kind.field(name).type, is_absent, (*place, name)) for name in kept}
+    if isinstance(value, dict) and types.is_map(kind):
+        return {name: _without(item, kind.item_type, is_absent, (*place, name)) for name, item in value.items()}
+    if isinstance(value, list) and is_one_of(kind, LISTS):
+        return [_without(item, kind.value_type, is_absent, (*place, index)) for index, item in enumerate(value)]
+    return value
+
+
+def _avro_field(avro: AvroType, place: Place) -> AvroField | None:
+    """Return the field at a place. In a union, the first branch that has one counts."""
+    if avro.kind == "union":
+        return next(filter(None, (_avro_field(branch, place) for branch in avro.branches)), None)
+    name, rest = place[0], place[1:]
+    if avro.kind in ("array", "map"):
+        return _avro_field(avro.items, rest) if rest else None
+    field = next((field for field in avro.fields if field.name == name), None)
+    return _avro_field(field.type, rest) if field is not None and rest else field
+
+
+@lru_cache(SCHEMAS_KEPT_MAX)
+def _required_names(schema: Any) -> list[frozenset[str]]:
+    """Return the names that each object of a JSON Schema requires."""
+    found = []
+    waiting = [schema.root]
+    while waiting:
+        part = waiting.pop()
+        if isinstance(part, dict):
+            if isinstance(part.get("required"), list):
+                found.append(frozenset(map(str, part["required"])))
+            waiting += part.values()
+        elif isinstance(part, list):
+            waiting += part
+    return found
+
+
+def _most_filled(required: list[frozenset[str]], fields: dict[str, Any]) -> frozenset[str]:
+    """Return the required names of the alternative that an object most likely is."""
+    filled = {name for name, value in fields.items() if value is not None}
+    possible = [names for names in required if names <= fields.keys()]
+    return max(possible, key=lambda names: (len(names & filled), -len(names)), default=frozenset())

@@ -1,0 +1,174 @@
+"""Gives the columns of a topic the names and types of the frames from which its schemas were derived, for `raftlog.read`."""
+
+from __future__ import annotations
+
+import json
+from collections import defaultdict
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Any, Final, NamedTuple
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+from pyarrow import types
+
+from .columns import ERROR, OF_RECORD, RAW_VALUE
+from .decoding import kind_of
+from .formats.types import Type, integers_of
+from .frame_schema import CONVERSION_ERRORS, template_of
+from .frame_values import avro_names, from_stored, to_stored, with_categories
+from .table import TopicTable
+
+POLARS_ENUM: Final = b"_PL_ENUM"  # The start of the key in the metadata. Such a column can't get more categories.
+
+
+class FrameColumn(NamedTuple):
+    """A column of a frame. `categories` are stored values, if it is a dictionary. `for_pandas` is its entry in the metadata of pandas."""
+
+    field: pa.Field
+    categories: pa.Array | None
+    for_pandas: Any
+
+    def restored(self, array: pa.Array) -> pa.Array:
+        """Return the values in the type of the frame. Those that do not fit it are null."""
+        with suppress(*CONVERSION_ERRORS):
+            return self.converted(array)
+        is_wrong = np.array([not self._fits(array.slice(row, 1)) for row in range(len(array))])
+        with suppress(*CONVERSION_ERRORS):
+            return self.converted(array.take(pa.array(np.arange(len(array)), mask=is_wrong)))
+        return pa.nulls(len(array), self.field.type)
+
+    def converted(self, array: pa.Array) -> pa.Array:
+        kind, categories = self.field.type, self.categories
+        if array.type == kind:
+            return array
+        if categories is None:
+            return from_stored(array, kind)
+        if not any(key.startswith(POLARS_ENUM) for key in self.field.metadata or ()):
+            categories = _united([categories, array.drop_null()])[: _capacity(kind.index_type)]
+        return with_categories(array, kind, categories)
+
+    def _fits(self, array: pa.Array) -> bool:
+        try:
+            self.converted(array)
+        except CONVERSION_ERRORS:
+            return False
+        return True
+
+
+def as_frame(table: TopicTable) -> TopicTable:
+    """Return the table with the types of its derived schemas, if it has any."""
+    versions = _versions_by_field(table.value_formats)
+    columns = {}
+    names = set(table.schema.names)
+    for field in table.schema:
+        column = _agreed(versions[field.name], field) if field.name in versions else None
+        if column is not None and (column.field.name == field.name or column.field.name not in names):
+            names.add(column.field.name)
+            columns[field.name] = column
+    return FrameTable(table, columns) if columns else table
+
+
+class FrameTable(TopicTable):
+    """Another table of the same records, in which some columns are converted."""
+
+    def __init__(self, table: TopicTable, columns: dict[str, FrameColumn]) -> None:
+        vars(self).update(vars(table))
+        self._table, self._frame_columns = table, columns
+        fields = []
+        for field in table.schema:
+            own = columns[field.name].field if field.name in columns else field
+            fields.append(own.with_nullable(True).with_metadata((field.metadata or {}) | (own.metadata or {})))  # A tombstone has only nulls.
+        for_pandas = [column.for_pandas for column in columns.values() if column.for_pandas is not None]
+        self.schema = pa.schema(fields, {"pandas": json.dumps({"index_columns": [], "columns": for_pandas})} if for_pandas else None)
+
+    def decoded(self, raw: pa.RecordBatch) -> pa.RecordBatch:
+        batch = self._table.decoded(raw)
+        arrays = dict(zip(batch.schema.names, batch.columns, strict=True))
+        for name, column in self._frame_columns.items():
+            arrays[name] = column.restored(batch[name])
+            is_lost = pc.and_(arrays[name].is_null(), batch[name].is_valid())
+            if is_lost.true_count:  # Another program has written a value that Avro's wider type allows.
+                reason = f"the value does not fit the columns: {name}: it is not of type {column.field.type}, which its frame had"
+                arrays[ERROR] = pc.coalesce(arrays[ERROR], pc.if_else(is_lost, reason, None))
+                arrays[RAW_VALUE] = pc.if_else(is_lost, raw["value"], arrays[RAW_VALUE])
+        return pa.record_batch(list(arrays.values()), schema=self.schema)
+
+
+def _versions_by_field(schemas: Sequence[Any]) -> dict[str, list[FrameColumn | None]]:
+    """Return for each field what each schema that has it says about its column. None means that it says nothing."""
+    found: dict[str, list[FrameColumn | None]] = defaultdict(list)
+    templates = [template_of(schema) for schema in schemas]
+    if all(template is None for template in templates) or any(kind_of(schema) != "Avro" for schema in schemas):
+        return {}
+    for schema, template in zip(schemas, templates, strict=True):
+        columns = {} if template is None else _columns_of(template)
+        for field in schema.root.fields:
+            found[field.name].append(columns.get(field.name))
+    return found
+
+
+def _columns_of(template: pa.RecordBatch) -> dict[str, FrameColumn]:
+    """Return the columns by the names of their fields, or none if the template is damaged."""
+    found = {}
+    try:
+        for_pandas = {column["field_name"]: column for column in (template.schema.pandas_metadata or {}).get("columns", ())}
+        names = avro_names(template.schema.names, reserved=OF_RECORD)
+        for name, field, array in zip(names, template.schema, template.columns, strict=True):
+            categories = to_stored(array.dictionary) if types.is_dictionary(field.type) else None
+            found[name] = FrameColumn(field, categories, for_pandas.get(field.name))
+    except (*CONVERSION_ERRORS, KeyError, TypeError, AttributeError):
+        return {}
+    return found
+
+
+def _agreed(versions: Sequence[FrameColumn | None], read: pa.Field) -> FrameColumn | None:
+    """Return the column that holds the values of all versions. If they had different types, it keeps the type that it was `read` with."""
+    known = [column for column in versions if column is not None]
+    if len(known) < len(versions):
+        return None
+    newest = known[0]
+    with suppress(*CONVERSION_ERRORS):
+        if all(_is_same(column, newest) for column in known) and _is_stored_as(to_stored(pa.nulls(0, newest.field.type)).type, read.type):
+            column = newest if newest.categories is None else _with_all_categories(known)
+            column.converted(pa.nulls(0, read.type))  # Arrow can't build every type.
+            return column
+    return FrameColumn(read.with_name(newest.field.name), None, None)
+
+
+def _is_same(column: FrameColumn, other: FrameColumn) -> bool:
+    if column.categories is None or other.categories is None:
+        return bool(column.field.type == other.field.type and column.field.metadata == other.field.metadata)
+    kind, other_kind = column.field.type, other.field.type
+    if (kind.value_type, kind.ordered, column.field.metadata) != (other_kind.value_type, other_kind.ordered, other.field.metadata):
+        return False
+    return not kind.ordered or bool(column.categories.equals(other.categories))
+
+
+def _with_all_categories(versions: Sequence[FrameColumn]) -> FrameColumn:
+    newest = versions[0]
+    categories = _united([column.categories for column in versions])
+    index_type = max((column.field.type.index_type for column in versions), key=_capacity)
+    if len(categories) > _capacity(index_type):
+        index_type = pa.int32()
+    kind = pa.dictionary(index_type, newest.field.type.value_type, newest.field.type.ordered)
+    return newest._replace(field=newest.field.with_type(kind), categories=categories)
+
+
+def _is_stored_as(stored: Type, read: Type) -> bool:
+    """False if the column was read with another type than its frame gave it, such as a declared one."""
+    if not types.is_nested(stored):
+        return bool(types.is_null(stored) or stored == read)
+    if stored.id != read.id or stored.num_fields != read.num_fields:
+        return False
+    return all(_is_stored_as(stored.field(index).type, read.field(index).type) for index in range(stored.num_fields))
+
+
+def _united(arrays: Sequence[pa.Array]) -> pa.Array:
+    """Return each value once, in the order in which they first occur."""
+    return pc.unique(pa.concat_arrays(arrays))
+
+
+def _capacity(index_type: Type) -> int:
+    return min(integers_of(index_type).stop, 2**31 - 1)

@@ -1,0 +1,172 @@
+"""Converts any column of Arrow to one of the few types that Avro has, and back. No value changes on the way.
+
+The stored types are those that the reader gives to Avro, so that SQL and the sink, which do not convert back, get sensible columns.
+The functions raise ValueError, OverflowError and ArrowException.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from decimal import Decimal
+from typing import Final
+from uuid import UUID
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+from pyarrow import types
+
+from .columns import distinct
+from .formats.types import DECIMAL_DIGITS_MAX, Type
+from .rows import BYTES, LISTS, TEXTS, is_one_of
+
+# Avro has no durations of this kind, and no time of day in nanoseconds. With one unit for all, versions of a schema can't disagree.
+SECONDS: Final = pa.decimal128(28, 9)
+UNIT_DIGITS: Final = {"s": 0, "ms": 3, "us": 6, "ns": 9}
+INT64_DIGITS: Final = 19
+INTERVAL: Final = pa.struct({"months": pa.int32(), "days": pa.int32(), "nanoseconds": pa.int64()})
+WIDER: Final = {
+    **dict.fromkeys((pa.int8(), pa.int16(), pa.uint8(), pa.uint16()), pa.int32()),
+    pa.uint32(): pa.int64(),
+    pa.uint64(): pa.decimal128(20, 0),
+    pa.float16(): pa.float32(),
+    pa.date64(): pa.date32(),
+    pa.time32("s"): pa.time32("ms"),
+}
+NOT_IN_NAMES: Final = re.compile(r"^[0-9]|[^A-Za-z0-9_]")
+
+
+def avro_names(names: Iterable[str], *, reserved: Iterable[str] = ()) -> list[str]:
+    """Return names that Avro and SQL accept: `unit price` becomes `unit_x20price`, as in Iceberg."""
+    return distinct((NOT_IN_NAMES.sub(lambda found: f"_x{ord(found[0]):X}", name) for name in names), reserved=reserved)
+
+
+def to_stored(array: pa.Array) -> pa.Array:
+    """Return the values in a type that Avro has. A column that has such a type stays as it is."""
+    kind = array.type
+    if kind == pa.uuid():
+        return pa.array([None if value is None else str(value) for value in array.to_pylist()], pa.string())
+    if isinstance(kind, pa.BaseExtensionType):
+        return to_stored(array.storage)
+    if types.is_dictionary(kind):
+        return to_stored(array.dictionary).take(array.indices)
+    if types.is_run_end_encoded(kind):
+        return to_stored(pc.run_end_decode(array))
+    if types.is_struct(kind) and not kind.num_fields:  # Tables have no empty structs.
+        return pc.if_else(array.is_valid(), True, None)
+    if types.is_struct(kind):
+        return pa.StructArray.from_arrays(list(map(to_stored, array.flatten())), avro_names(kind.names), mask=array.is_null())
+    if types.is_map(kind):
+        entries = to_stored(_as_list(array))
+        keys, items = entries.values.flatten()
+        return pa.MapArray.from_arrays(entries.offsets, keys, items, mask=array.is_null()) if keys.type == pa.string() else entries
+    if is_one_of(kind, LISTS):
+        return pa.ListArray.from_arrays(_offsets(array), to_stored(array.flatten()), mask=array.is_null())
+    if types.is_interval(kind):
+        return pa.array([None if span is None else tuple(span) for span in array.to_pylist()], INTERVAL)
+    if _is_in_seconds(kind):
+        return array.view(pa.int64()).cast(pa.decimal128(INT64_DIGITS)).view(_in_unit(kind)).cast(SECONDS)
+    if types.is_decimal(kind):
+        return _stored_decimals(array)
+    return array.cast(_stored_type(kind))
+
+
+def _stored_type(kind: Type) -> Type:
+    if is_one_of(kind, TEXTS):
+        return pa.string()
+    if is_one_of(kind, BYTES):
+        return pa.binary()
+    if types.is_timestamp(kind):
+        return pa.timestamp("ms" if kind.unit == "s" else kind.unit, "UTC" if kind.tz else None)
+    if types.is_union(kind):
+        raise ValueError(f"the type {kind} is not supported")
+    return WIDER.get(kind, kind)
+
+
+def _stored_decimals(array: pa.Array) -> pa.Array:
+    """Avro has no negative scale. Tables have no decimals with more than 38 digits, so these are strings."""
+    scale = max(0, array.type.scale)
+    precision = max(0, array.type.precision - array.type.scale) + scale
+    if precision > DECIMAL_DIGITS_MAX:
+        return pa.array([None if number is None else f"{number:f}" for number in array.to_pylist()], pa.string())
+    return array.cast(pa.decimal128(precision, scale))
+
+
+def from_stored(array: pa.Array, kind: Type) -> pa.Array:
+    """Return the values of `to_stored` in their own type. It raises if one does not fit."""
+    if types.is_null(kind):
+        if array.null_count < len(array):
+            raise ValueError("it is not null")
+        return pa.nulls(len(array))
+    if kind == pa.uuid():
+        return pa.array([None if text is None else UUID(text).bytes for text in array.to_pylist()], kind.storage_type).cast(kind)
+    if isinstance(kind, pa.BaseExtensionType):
+        return pa.ExtensionArray.from_storage(kind, from_stored(array, kind.storage_type))
+    if types.is_dictionary(kind):
+        return with_categories(array, kind, pc.unique(array.drop_null()))
+    if types.is_run_end_encoded(kind):
+        return pc.run_end_encode(from_stored(array, kind.value_type), run_end_type=kind.run_end_type)
+    if types.is_struct(kind) and not kind.num_fields:
+        return pa.array([{} if is_valid else None for is_valid in array.to_pylist()], kind)
+    if types.is_struct(kind):
+        fields = [from_stored(column, field.type) for column, field in zip(array.flatten(), kind, strict=True)]
+        return pa.StructArray.from_arrays(fields, fields=list(kind), mask=array.is_null())
+    if types.is_map(kind):
+        entries = _as_list(array) if types.is_map(array.type) else array
+        keys, items = map(from_stored, entries.flatten().flatten(), (kind.key_type, kind.item_type))
+        return pa.MapArray.from_arrays(_offsets(entries), keys, items, type=kind, mask=array.is_null())
+    if is_one_of(kind, LISTS):
+        return _lists_from_stored(array, kind)
+    if types.is_interval(kind):
+        return pa.array([None if span is None else tuple(span.values()) for span in array.to_pylist()], kind)
+    if _is_in_seconds(kind):
+        return array.cast(_in_unit(kind)).view(pa.decimal128(INT64_DIGITS)).cast(pa.int64()).view(kind)
+    if types.is_decimal(kind) and array.type == pa.string():
+        return pa.array([None if text is None else Decimal(text) for text in array.to_pylist()], kind)
+    found = array.cast(kind)
+    if kind == pa.float16() and not np.array_equal(found.to_numpy(False), array.to_numpy(False), equal_nan=True):
+        raise ValueError("it would be rounded")
+    return found
+
+
+def with_categories(array: pa.Array, kind: Type, categories: pa.Array) -> pa.Array:
+    """Return stored values as a dictionary type. Those that are not among the stored `categories` become null."""
+    indices = pc.index_in(array, categories).cast(kind.index_type)
+    return pa.DictionaryArray.from_arrays(indices, from_stored(categories, kind.value_type), ordered=kind.ordered)
+
+
+def _lists_from_stored(array: pa.Array, kind: Type) -> pa.Array:
+    offsets, items, mask = _offsets(array), array.flatten(), array.is_null()
+    if types.is_fixed_size_list(kind):
+        if pc.not_equal(pc.list_value_length(array), kind.list_size).true_count:
+            raise ValueError(f"a list does not have {kind.list_size} items")
+        is_missing = np.repeat(mask.to_numpy(zero_copy_only=False), kind.list_size)  # A null takes the room of a list.
+        items = items.take(pa.array(np.cumsum(~is_missing) - 1, mask=is_missing))
+        return pa.Array.from_buffers(kind, len(array), array.is_valid().buffers()[1:], children=[from_stored(items, kind.value_type)])
+    items = from_stored(items, kind.value_type)
+    if types.is_list(kind) or types.is_large_list(kind):
+        lists = pa.ListArray if types.is_list(kind) else pa.LargeListArray
+        return lists.from_arrays(offsets, items, type=kind, mask=mask)
+    views = pa.ListViewArray if types.is_list_view(kind) else pa.LargeListViewArray
+    return views.from_arrays(offsets[:-1], np.diff(offsets), items, type=kind, mask=mask)
+
+
+def _as_list(maps: pa.Array) -> pa.Array:
+    kind = maps.type
+    return maps.cast(pa.list_(pa.struct([pa.field("key", kind.key_type, nullable=False), ("value", kind.item_type)])))
+
+
+def _offsets(lists: pa.Array) -> pa.Array:
+    """Return where each list begins in `lists.flatten()`, and where the last one ends."""
+    lengths = pc.list_value_length(lists).fill_null(0).to_numpy()
+    return pa.array(np.concatenate(([0], np.cumsum(lengths))), pa.int32())
+
+
+def _is_in_seconds(kind: Type) -> bool:
+    return bool(types.is_duration(kind) or kind == pa.time64("ns"))
+
+
+def _in_unit(kind: Type) -> Type:
+    """Return the decimal type for seconds whose digits are the number that a duration or a time stores."""
+    return pa.decimal128(INT64_DIGITS, UNIT_DIGITS[kind.unit])

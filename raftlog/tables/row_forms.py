@@ -1,0 +1,104 @@
+"""What to send if a row does not fit its schema as it is: the row without its absent fields, or in an older version of the schema."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import cached_property
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from raftlog.client.errors import InvalidArgument
+from raftlog.records.codec import Part, SchemaId, Unconvertible
+
+from .absent_fields import Cell, as_absent, with_defaults
+from .decoding import kind_of
+from .targets import Target, Texts
+
+if TYPE_CHECKING:
+    from raftlog.records.registry import SchemaRegistry
+
+
+class Version(NamedTuple):
+    id: SchemaId
+    schema: Any
+    target: Target
+
+
+@dataclass
+class Versions:
+    """The schemas for the keys or the values of a topic.
+
+    In a table that `is_from_topic`, a null may be a field that the version of its record did not have. Other tables mean their nulls, so
+    only JSON Schema, which has optional fields without null, may leave them out.
+    """
+
+    registry: SchemaRegistry
+    topic: str
+    part: Part
+    chosen_id: SchemaId
+    is_from_topic: bool
+    may_be_older: bool  # False if the user has named the schema.
+
+    @cached_property
+    def chosen(self) -> Version:
+        return self._version(self.chosen_id)
+
+    @cached_property
+    def older(self) -> list[Version]:
+        """The newest comes first. Raises ClientError."""
+        found = []
+        for schema_id in self.registry.versions(self.topic, self.part) if self.is_from_topic and self.may_be_older else ():
+            if schema_id != self.chosen_id:
+                with suppress(Unconvertible):
+                    found.append(self._version(schema_id))
+        return found
+
+    @property
+    def has_other_forms(self) -> bool:
+        return self.is_from_topic or kind_of(self.chosen.schema) == "JsonSchema"
+
+    def _version(self, schema_id: SchemaId) -> Version:
+        schema = self.registry.codec.format(schema_id)
+        return Version(schema_id, schema, Target.of(schema))
+
+
+class RowForms:
+    """The keys or the values of one batch. They are converted for another version only when a row needs it."""
+
+    def __init__(self, versions: Versions | None, convert: Callable[[Target], Texts]) -> None:
+        """Raises InvalidArgument."""
+        self._versions, self._convert = versions, convert
+        self.texts = convert(Target() if versions is None else versions.chosen.target)
+        self._older_texts: dict[SchemaId, Texts | None] = {}
+
+    def others(self, row: int) -> Iterator[tuple[SchemaId, bytes]]:
+        """Yield other forms of a row with their schemas. Each means the same as the row. Raises ClientError."""
+        versions = self._versions
+        if versions is None or not versions.has_other_forms:
+            return
+        chosen = versions.chosen
+        yield from _forms(chosen, self.texts, row)
+        for version in versions.older:
+            if (texts := self._texts_for(version)) is not None:
+                yield from _forms(version, texts, row)
+        # This comes last, because the row would be read with the default in place of its null.
+        text = self.texts.rows[row]
+        if chosen.target.is_avro and not chosen.target.is_bare and text is not None:
+            yield chosen.id, with_defaults(Cell(text, self.texts.type), chosen.schema)
+
+    def _texts_for(self, version: Version) -> Texts | None:
+        if version.id not in self._older_texts:
+            try:
+                self._older_texts[version.id] = self._convert(version.target)
+            except InvalidArgument:
+                self._older_texts[version.id] = None
+        return self._older_texts[version.id]
+
+
+def _forms(version: Version, texts: Texts, row: int) -> Iterator[tuple[SchemaId, bytes]]:
+    text = texts.rows[row]
+    if text is None:
+        return
+    for form in [text] if version.target.is_bare else as_absent(Cell(text, texts.type), version.schema):
+        yield version.id, form
