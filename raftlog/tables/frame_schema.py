@@ -45,7 +45,7 @@ UNITS: Final = {"ms": "millis", "us": "micros", "ns": "nanos"}
 
 def derive_schema(schema: pa.Schema, first: pa.RecordBatch | None) -> Schema:
     """Return the schema for the fields of a table. Its first batch has the categories. Raises InvalidArgument."""
-    fields = [field.with_metadata(_kept_metadata(field)) for field in schema if field.name not in OF_RECORD]
+    fields = [_kept_field(field) for field in schema if field.name not in OF_RECORD]
     columns = [_without_rows(field, first) for field in fields]
     template = pa.record_batch(columns, schema=pa.schema(fields, _pandas_metadata(schema, fields)))
     stored = stored_batch(template).schema
@@ -57,6 +57,8 @@ def derive_schema(schema: pa.Schema, first: pa.RecordBatch | None) -> Schema:
     with pa.ipc.new_stream(sink := pa.BufferOutputStream(), template.schema) as writer:
         writer.write_batch(template)
     mark = {"version": VERSION, "arrow": base64.b64encode(sink.getvalue()).decode()}
+    if _template_in(mark) is None:
+        raise InvalidArgument("Arrow can't store the types of this table in a schema; convert its columns of extension types")
     return Schema("AVRO", json.dumps(_record(pa.struct(stored), NAMESPACE) | {PROPERTY: mark}), {})
 
 
@@ -65,6 +67,10 @@ def template_of(schema: Any) -> pa.RecordBatch | None:
     mark = schema.root.properties.get(PROPERTY) if kind_of(schema) == "Avro" else None
     if not isinstance(mark, dict) or mark.get("version") != VERSION:
         return None
+    return _template_in(mark)
+
+
+def _template_in(mark: dict[str, Any]) -> pa.RecordBatch | None:
     try:
         template = pa.ipc.open_stream(base64.b64decode(mark["arrow"])).read_next_batch()
         template.validate(full=True)
@@ -73,12 +79,12 @@ def template_of(schema: Any) -> pa.RecordBatch | None:
     return template
 
 
-def stored_batch(batch: pa.RecordBatch) -> pa.RecordBatch:
-    """Return columns with the names and types that they have in a derived schema. Raises InvalidArgument."""
+def stored_batch(batch: pa.RecordBatch, *, keeps_times: bool = False) -> pa.RecordBatch:
+    """Return columns with the names and types that they have in a derived schema, see `to_stored`. Raises InvalidArgument."""
     columns = []
     for name, column in zip(batch.schema.names, batch.columns, strict=True):
         try:
-            columns.append(to_stored(column))
+            columns.append(to_stored(column, keeps_times=keeps_times))
         except CONVERSION_ERRORS as error:
             raise InvalidArgument(f"column {name}: {error}") from None
     return pa.record_batch(columns, names=avro_names(batch.schema.names, reserved=OF_RECORD)) if columns else batch
@@ -100,13 +106,16 @@ def check_fits(batch: pa.RecordBatch, frame: pa.Schema) -> None:
             raise InvalidArgument(f"column {name}: the schema was derived for the type {kinds[name]} ({error}); derive it again") from None
 
 
-def _kept_metadata(field: pa.Field) -> dict[bytes, bytes]:
-    return {key: value for key, value in (field.metadata or {}).items() if key.startswith(KEPT_METADATA)}
+def _kept_field(field: pa.Field) -> pa.Field:
+    """Arrow's IPC can't keep categories of an extension type, such as the intervals of `pandas.cut`, so these become plain values."""
+    if types.is_dictionary(field.type) and isinstance(field.type.value_type, pa.BaseExtensionType):
+        return pa.field(field.name, field.type.value_type)
+    return field.with_metadata({key: value for key, value in (field.metadata or {}).items() if key.startswith(KEPT_METADATA)})
 
 
 def _pandas_metadata(schema: pa.Schema, fields: list[pa.Field]) -> dict[str, str] | None:
     """Keep what tells pandas its types, such as Int64. The rest changes from frame to frame, and would add versions."""
-    names = {field.name for field in fields}
+    names = {field.name for field in fields if field.type == schema.field(field.name).type}
     columns = [column for column in (schema.pandas_metadata or {}).get("columns", ()) if column.get("field_name") in names]
     kept = [column | {"name": column["field_name"]} for column in columns]
     return {"pandas": json.dumps({"index_columns": [], "columns": kept})} if kept else None

@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 from decimal import Decimal
+from functools import partial
 from typing import Final
 from uuid import UUID
 
@@ -19,10 +20,8 @@ from pyarrow import types
 
 from .columns import distinct
 from .formats.types import DECIMAL_DIGITS_MAX, Type
-from .rows import BYTES, LISTS, TEXTS, is_one_of
+from .rows import BYTES, LISTS, SECONDS, TEXTS, is_one_of
 
-# Avro has no durations of this kind, and no time of day in nanoseconds. With one unit for all, versions of a schema can't disagree.
-SECONDS: Final = pa.decimal128(28, 9)
 UNIT_DIGITS: Final = {"s": 0, "ms": 3, "us": 6, "ns": 9}
 INT64_DIGITS: Final = 19
 INTERVAL: Final = pa.struct({"months": pa.int32(), "days": pa.int32(), "nanoseconds": pa.int64()})
@@ -42,30 +41,33 @@ def avro_names(names: Iterable[str], *, reserved: Iterable[str] = ()) -> list[st
     return distinct((NOT_IN_NAMES.sub(lambda found: f"_x{ord(found[0]):X}", name) for name in names), reserved=reserved)
 
 
-def to_stored(array: pa.Array) -> pa.Array:
-    """Return the values in a type that Avro has. A column that has such a type stays as it is."""
-    kind = array.type
+def to_stored(array: pa.Array, *, keeps_times: bool = False) -> pa.Array:
+    """Return the values in a type that Avro has. A column that has such a type stays as it is.
+
+    With `keeps_times`, so do durations and times of day. The schema that they are written with then decides whether they become SECONDS.
+    """
+    kind, inner = array.type, partial(to_stored, keeps_times=keeps_times)
     if kind == pa.uuid():
         return pa.array([None if value is None else str(value) for value in array.to_pylist()], pa.string())
     if isinstance(kind, pa.BaseExtensionType):
-        return to_stored(array.storage)
+        return inner(array.storage)
     if types.is_dictionary(kind):
-        return to_stored(array.dictionary).take(array.indices)
+        return inner(array.dictionary).take(array.indices)
     if types.is_run_end_encoded(kind):
-        return to_stored(pc.run_end_decode(array))
+        return inner(pc.run_end_decode(array))
     if types.is_struct(kind) and not kind.num_fields:  # Tables have no empty structs.
         return pc.if_else(array.is_valid(), True, None)
     if types.is_struct(kind):
-        return pa.StructArray.from_arrays(list(map(to_stored, array.flatten())), avro_names(kind.names), mask=array.is_null())
+        return pa.StructArray.from_arrays(list(map(inner, array.flatten())), avro_names(kind.names), mask=array.is_null())
     if types.is_map(kind):
-        entries = to_stored(_as_list(array))
+        entries = inner(_as_list(array))
         keys, items = entries.values.flatten()
         return pa.MapArray.from_arrays(entries.offsets, keys, items, mask=array.is_null()) if keys.type == pa.string() else entries
     if is_one_of(kind, LISTS):
-        return pa.ListArray.from_arrays(_offsets(array), to_stored(array.flatten()), mask=array.is_null())
+        return pa.ListArray.from_arrays(_offsets(array), inner(array.flatten()), mask=array.is_null())
     if types.is_interval(kind):
         return pa.array([None if span is None else tuple(span) for span in array.to_pylist()], INTERVAL)
-    if _is_in_seconds(kind):
+    if _is_in_seconds(kind) and not keeps_times:
         return array.view(pa.int64()).cast(pa.decimal128(INT64_DIGITS)).view(_in_unit(kind)).cast(SECONDS)
     if types.is_decimal(kind):
         return _stored_decimals(array)

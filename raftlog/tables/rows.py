@@ -23,6 +23,8 @@ from .intervals import length_ns
 
 MICROSECONDS: Final = Timestamp("local-timestamp-micros")
 DAY_MS: Final = 86_400_000
+# A derived schema has this type for durations, and for times of day in nanoseconds. With one unit for all, its versions can't disagree.
+SECONDS: Final = pa.decimal128(28, 9)
 TEXTS: Final = (types.is_string, types.is_large_string, types.is_string_view)
 BYTES: Final = (types.is_binary, types.is_large_binary, types.is_binary_view, types.is_fixed_size_binary)
 LISTS: Final = (types.is_list, types.is_large_list, types.is_fixed_size_list, types.is_list_view, types.is_large_list_view)
@@ -117,6 +119,8 @@ def _times(array: pa.Array, wanted: Type, *, is_avro: bool) -> list[Any]:
     if types.is_date(kind):
         return _each(numbers, lambda number: infinite.get(number) or Date().shown(number if kind == pa.date32() else number // DAY_MS))
     unit_ns = 10**9 // PER_SECOND[kind.unit]
+    if wanted == SECONDS and not types.is_timestamp(kind):
+        return _each(numbers, lambda number: Raw(_seconds(number * unit_ns).encode()))
     zone = "Z" if getattr(kind, "tz", None) else ""
     if (
         types.is_timestamp(kind) and types.is_timestamp(wanted) and wanted.tz and not zone

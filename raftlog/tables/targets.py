@@ -61,7 +61,7 @@ class Target:
         if self.frame is not None:
             if TOMBSTONE not in schema.names:  # The rows of a topic may come from versions with wider types.
                 check_fits(selected, self.frame)
-            selected = stored_batch(selected)
+            selected = stored_batch(selected, keeps_times=True)
         elif len(set(names)) == len(names):
             selected = selected.rename_columns(names)
         rows = json_rows(selected, self.type, is_avro=self.is_avro)

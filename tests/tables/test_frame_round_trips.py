@@ -78,6 +78,12 @@ def test_pandas_gets_its_types_back(topic_with: TopicWith) -> None:
     pandas.testing.assert_frame_equal(raftlog.read(topic, timeout_s=30).read_pandas().drop(columns=list(OF_RECORD)), frame)
 
 
+def test_categories_of_intervals_return_as_intervals(topic_with: TopicWith) -> None:
+    bins = pandas.cut([1, 5, 9], 3)
+    write(topic := topic_with(), pandas.DataFrame({"bin": bins}), schema="derive")
+    assert list(raftlog.read(topic, timeout_s=30).read_pandas()["bin"]) == list(bins)
+
+
 def test_polars_gets_its_types_back(topic_with: TopicWith) -> None:
     frame = polars.DataFrame(
         {
@@ -97,6 +103,14 @@ def test_polars_gets_its_types_back(topic_with: TopicWith) -> None:
     )
     write(topic := topic_with(), frame.lazy(), schema="derive")
     polars.testing.assert_frame_equal(polars.DataFrame(raftlog.read(topic, timeout_s=30)).drop(OF_RECORD), frame)
+
+
+@pytest.mark.parametrize("units", [("us", "ns"), ("ns", "us")])
+def test_times_of_another_library_keep_their_meaning(units: tuple[str, str], topic_with: TopicWith) -> None:
+    topic, row = topic_with(), {"clock": [time(1, 2, 3)], "span": timedelta(seconds=-100)}
+    for unit, schema in zip(units, ("derive", None), strict=True):
+        write(topic, pa.Table.from_pylist([row], pa.schema({"clock": pa.list_(pa.time64(unit)), "span": pa.duration(unit)})), schema=schema)
+    assert fields_of(read(topic)).to_pylist() == [row, row]
 
 
 def test_integers_of_128_bits_are_decimals(topic_with: TopicWith) -> None:

@@ -36,7 +36,10 @@ class Shell:
         with editing_lines(_history_file(), self._complete, word_breaks=WORD_BREAKS):
             while True:
                 try:
-                    if not self._handle(self._read_line()):
+                    line = self._read_line()
+                    if not forget_ctrl_c():  # readline drops a KeyboardInterrupt during a completion.
+                        raise KeyboardInterrupt
+                    if not self._handle(line):
                         return
                 except EOFError:
                     print_text("", file=sys.stderr)
