@@ -75,9 +75,11 @@ class Declaration:
     def schema(self, find_registry: Callable[[], SchemaRegistry | None]) -> Schema | None:
         """Return the schema of the file, or the newest one of the subject. Raises ClientError."""
         if self.schema_file is not None:
-            from .registry import read_schema
+            from .registry import checked_format, schema_in
 
-            return read_schema(self.schema_file, argument="")[0]
+            schema = schema_in(self.schema_file, argument="")
+            checked_format(schema)
+            return schema
         if self.subject is None:
             return None
         registry = find_registry()

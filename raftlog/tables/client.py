@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 from raftlog.admin.queries.groups import commit_offsets, committed_metadata
 from raftlog.admin.queries.offsets import OffsetChoice, bounds_of, choose_offsets, require
 from raftlog.admin.queries.partitions import PATTERN_CHARACTERS, no_such_topic, topics_of
+from raftlog.admin.queries.topics import ensure_topic
 from raftlog.client.errors import InvalidArgument, NotAuthorized, NotFound
 from raftlog.client.lookups import metadata_request
 from raftlog.client.session import Session
@@ -55,6 +56,10 @@ class TableClient(RecordAdmin):
             raise no_such_topic(name)
         bounds = bounds_of(self._brokers, chosen, is_committed=True)
         return Topic(name, described[name].topic_id or NO_UUID, {key.partition: range(*bounds[key]) for key in chosen})
+
+    def create_topic(self, name: str) -> bool:
+        """Create a topic as producing to it would, unless it exists. Return True if it was created."""
+        return ensure_topic(self._brokers, name)
 
     def offsets_since(self, topic: Topic, offsets: Offsets, since_ms: int | None) -> Offsets:
         """Leave out the start of each partition in which all records are older than a time."""
@@ -171,4 +176,6 @@ class TableClient(RecordAdmin):
             events.warn(f"{topic.name}: the values seem to have a schema, and stay bytes; {fix}")
         of_values = values.decoder(option=wanted.option, is_for_sql=is_for_sql, warn=events.warn)
         of_keys = keys.decoder(option=option_for_keys(wanted.option), is_for_sql=is_for_sql)
-        return TopicTable(self.session(), topic, values=of_values, keys=of_keys)
+        table = TopicTable(self.session(), topic, values=of_values, keys=of_keys)
+        table.value_formats = values.formats
+        return table

@@ -16,9 +16,9 @@ from msgspec import Raw
 from pyarrow import types
 
 from raftlog.records.formats.problems import Mismatch
-from raftlog.records.formats.values import decimal_of
+from raftlog.records.formats.values import NOT_FINITE_NAMES, decimal_of
 
-from .simple_values import DATE, DOUBLE_WHOLE_MAX, INT64, NOT_FINITE, TIME, exact_double
+from .simple_values import DATE, DOUBLE_WHOLE_MAX, INT64, TIME, exact_double
 from .types import DECIMAL_DIGITS_MAX, DEPTH_MAX, FIELDS_MAX, JSON, MIXED, NESTED_FIELDS_MAX, UNKNOWN, Type, fields_of
 
 
@@ -51,7 +51,7 @@ class Guess:
                 self._item = self._item or Guess(self)
                 self._item.add(list(chain.from_iterable(alike)))
             elif form is str:
-                self._is_not_finite = self._is_not_finite and NOT_FINITE.issuperset(alike)
+                self._is_not_finite = self._is_not_finite and NOT_FINITE_NAMES.issuperset(alike)
                 self._is_date = self._is_date and all(map(DATE.fullmatch, alike))
                 times = list(map(TIME.fullmatch, alike)) if self._is_time and TIME.fullmatch(alike[0]) else [None]
                 self._is_time = all(times)

@@ -19,7 +19,7 @@ from msgspec import Raw
 from pyarrow import types
 
 from raftlog.records.formats.problems import Mismatch, is_not, quoted
-from raftlog.records.formats.values import Cell, boolean_of, decimal_of, float_of, integer_of, utf_8_of
+from raftlog.records.formats.values import NOT_FINITE_NAMES, Cell, boolean_of, decimal_of, float_of, integer_of, utf_8_of
 from raftlog.text import exact_json
 
 from .types import PER_SECOND, Type, integers_of
@@ -35,7 +35,6 @@ EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 INT64: Final = integers_of(pa.int64())
 DOUBLE_WHOLE_MAX: Final = 2**53
 SAFE_DIGITS: Final = 15  # A double keeps every number with so many digits.
-NOT_FINITE: Final = frozenset({"NaN", "Infinity", "-Infinity"})  # `write` sends these strings for the numbers that JSON lacks.
 USUAL_SECONDS: Final = range(10**8, 10**11)  # From 1973 to 5138. Other numbers probably have another unit.
 
 
@@ -123,11 +122,11 @@ def exact_double(value: Any) -> float:
         is_longer_form = abs(found) <= DOUBLE_WHOLE_MAX and exact == Decimal(f"{found:.{len(exact.as_tuple().digits) - 1}e}")
         if is_longer_form or exact == Decimal(repr(found)):
             return found
-    elif type(value) is str and value in NOT_FINITE:
-        return float(value)
-    elif abs(instance_of(int, "double", value)) <= DOUBLE_WHOLE_MAX or (
-        value.bit_length() < 1024 and float(value) == value == Decimal(repr(float(value)))
-    ):
+    elif (
+        (type(value) is str and value in NOT_FINITE_NAMES)
+        or abs(instance_of(int, "double", value)) <= DOUBLE_WHOLE_MAX
+        or (value.bit_length() < 1024 and float(value) == value == Decimal(repr(float(value))))
+    ):  # `write` sends strings for the numbers that JSON lacks.
         return float(value)
     raise Mismatch(f"a double can't keep the digits of {quoted(value)}")
 
