@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import weakref
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import nullcontext, suppress
 from functools import partial
@@ -60,6 +61,8 @@ class SchemaRegistry:
         except (ValueError, OSError) as error:
             raise ClientError(f"schema registry {self._url}: {error}") from None
         self.codec = Codec(self._schema)
+        # Tables and decoders outlive the call that opens a registry, so its connections end with the last of them, if not before.
+        self.close = weakref.finalize(self, self._client.__exit__)
 
     def decoder(self, topics: Iterable[str], *, warn: Callable[[str], None] | None = None) -> Decoder:
         """Raises ClientError."""
@@ -117,19 +120,24 @@ class SchemaRegistry:
         if latest is None:
             return []
         numbers = sorted(self._ask(lambda: self._client.get_versions(latest.subject)), reverse=True)
-        found = (self._ask(partial(self._client.get_version, latest.subject, number)) for number in numbers)
+        requests = [partial(self._client.get_version, latest.subject, number) for number in numbers]
+        found = list(map(self._ask, requests))
+        if any(each.schema_id is None for each in found):  # The client keeps a schema that it has fetched by its id without that id.
+            self._client.clear_caches()  # type: ignore[no-untyped-call]
+            found = list(map(self._ask, requests))
         return [IdInSubject(int(each.schema_id or 0), subject_of(topic, part)) for each in found]
 
-    def format_for(self, topic: str, schema_file: Path | None, *, argument: str) -> Format | None:
+    def id_for(self, topic: str, schema_file: Path | Schema | None, *, argument: str) -> SchemaId | None:
         """Return the schema that `encode` uses for the values. Raises ClientError."""
-        found = self.newest(topic, "value") if schema_file is None else [self._registered(subject_of(topic, "value"), schema_file, argument)]
-        return self.codec.format(found[0]) if found else None
+        if schema_file is not None:
+            return self._registered(subject_of(topic, "value"), schema_file, argument)
+        return next(iter(self.newest(topic, "value")), None)
 
     def encode(
         self,
         records: Iterable[Record],
         topic: str,
-        schema_file: Path | None,
+        schema_file: Path | Schema | None,
         refuse: Refuse | None = None,
         *,
         argument: str,
@@ -193,6 +201,17 @@ class SchemaRegistry:
             raise ClientError(f"the newest schema of {topic}-{part} can't be used: {error}") from None
         return [schema_id]
 
+    def newest_of_subject(self, subject: str) -> Schema:
+        """Return the newest schema of any subject. Raises ClientError."""
+        try:
+            schema = self._with_references(_stored(self._ask(lambda: self._client.get_latest_version(subject))))
+            format_of(schema)
+        except Missing:
+            raise ClientError(f"the schema registry has no subject {subject}") from None
+        except ValueError as error:
+            raise ClientError(f"the newest schema of {subject} can't be used: {error}") from None
+        return schema
+
     def _latest(self, topic: str, part: Part) -> Any:
         """A registry also looks in other contexts. A schema for keys counts only in the context of the one for the values."""
         try:
@@ -202,20 +221,11 @@ class SchemaRegistry:
         values = self._latest(topic, "value") if part == "key" else None
         return found if values is None or context_of(values.subject) == context_of(found.subject) else None
 
-    def _registered(self, subject: str, file: Path, argument: str) -> SchemaId:
+    def _registered(self, subject: str, given: Path | Schema, argument: str) -> SchemaId:
         """Add a schema to a subject, unless it is there. Raises ClientError."""
-        kind = KINDS.get(file.suffix.lower())
-        if kind is None:
-            raise InvalidArgument(f"{argument}{file}: the name must end in .avsc for Avro, .json for JSON Schema, or .proto for Protobuf")
-        try:
-            schema = Schema(kind, read_text(file), {})
-        except (OSError, NotText) as error:
-            raise file_error(file, error) from None
-        try:
-            found = format_of(schema)  # Finds mistakes before the schema is registered.
-        except ValueError as error:
-            raise ClientError(f"the schema is not valid {kind}: {error}") from None
-        number: int = self._ask(lambda: self._client.register_schema(subject, Stored(schema.text, kind)))
+        schema = given if isinstance(given, Schema) else schema_in(given, argument)
+        found = checked_format(schema)  # Finds mistakes before the schema is registered.
+        number: int = self._ask(lambda: self._client.register_schema(subject, Stored(schema.text, schema.kind)))
         self.codec.add(IdInSubject(number, subject), schema, found)
         return IdInSubject(number, subject)
 
@@ -264,6 +274,25 @@ class SchemaRegistry:
         except Exception as error:  # The HTTP client has many types of errors.
             raise Unreachable(f"the schema registry at {self._url} can't be reached: {error}") from None
         raise kind(f"schema registry {self._url}: {reason}")
+
+
+def schema_in(file: Path, argument: str) -> Schema:
+    """Errors call the file `argument`. Raises ClientError."""
+    kind = KINDS.get(file.suffix.lower())
+    if kind is None:
+        raise InvalidArgument(f"{argument}{file}: the name must end in .avsc for Avro, .json for JSON Schema, or .proto for Protobuf")
+    try:
+        return Schema(kind, read_text(file), {})
+    except (OSError, NotText) as error:
+        raise file_error(file, error) from None
+
+
+def checked_format(schema: Schema) -> Format:
+    """Raises ClientError if the schema is not valid."""
+    try:
+        return format_of(schema)
+    except ValueError as error:
+        raise ClientError(f"the schema is not valid {schema.kind}: {error}") from None
 
 
 def _stored(version: Any) -> Stored:

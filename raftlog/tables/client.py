@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 from raftlog.admin.queries.groups import commit_offsets, committed_metadata
 from raftlog.admin.queries.offsets import OffsetChoice, bounds_of, choose_offsets, require
 from raftlog.admin.queries.partitions import PATTERN_CHARACTERS, no_such_topic, topics_of
+from raftlog.admin.queries.topics import ensure_topic
 from raftlog.client.errors import InvalidArgument, NotAuthorized, NotFound
 from raftlog.client.lookups import metadata_request
 from raftlog.client.session import Session
@@ -21,6 +22,7 @@ from raftlog.records.reader import Events
 from raftlog.records.registry_access import FROM_PROPERTIES, LOCAL, PREFIX, HiddenRegistry
 
 from . import SAMPLE_DEFAULT
+from .declared import Wanted, option_for_keys
 from .sampling import Survey, sample_of
 from .scan import Offsets, Scanner, Topic
 from .table import TopicTable
@@ -54,6 +56,10 @@ class TableClient(RecordAdmin):
             raise no_such_topic(name)
         bounds = bounds_of(self._brokers, chosen, is_committed=True)
         return Topic(name, described[name].topic_id or NO_UUID, {key.partition: range(*bounds[key]) for key in chosen})
+
+    def create_topic(self, name: str) -> bool:
+        """Create a topic as producing to it would, unless it exists. Return True if it was created."""
+        return ensure_topic(self._brokers, name)
 
     def offsets_since(self, topic: Topic, offsets: Offsets, since_ms: int | None) -> Offsets:
         """Leave out the start of each partition in which all records are older than a time."""
@@ -130,7 +136,17 @@ class TableClient(RecordAdmin):
         for error in filter(None, commit_offsets(self._brokers, group, keyed, mark).values()):
             raise error
 
-    def open(self, topic: Topic, events: Events, *, registry: str | None, sample: int = SAMPLE_DEFAULT, within: Offsets | None = None) -> TopicTable:
+    def open(
+        self,
+        topic: Topic,
+        events: Events,
+        *,
+        registry: str | None,
+        sample: int = SAMPLE_DEFAULT,
+        within: Offsets | None = None,
+        wanted: Wanted | None = None,
+        is_for_sql: bool = False,
+    ) -> TopicTable:
         """Choose the columns of a topic. The sample comes from the offsets `within`, unless these are empty."""
         hidden: list[HiddenRegistry] = []
 
@@ -143,6 +159,10 @@ class TableClient(RecordAdmin):
                 return None
 
         keys, values = self.surveys(topic, find_registry, is_named=registry is not None)
+        wanted = wanted or Wanted()
+        declared = wanted.resolve(lambda: self.registry(registry))
+        keys.declare(declared.of_keys())
+        values.declare(declared.of_values())
         with as_client_errors():
             scanner = Scanner(self.session(), topic, events)
         with closing(scanner):
@@ -154,4 +174,8 @@ class TableClient(RecordAdmin):
         elif values.lacks_schemas and registry != NO_REGISTRY:
             fix = "name their registry" if find_registry() is None else "the registry does not have it"
             events.warn(f"{topic.name}: the values seem to have a schema, and stay bytes; {fix}")
-        return TopicTable(self.session(), topic, values=values.decoder(), keys=keys.decoder())
+        of_values = values.decoder(option=wanted.option, is_for_sql=is_for_sql, warn=events.warn)
+        of_keys = keys.decoder(option=option_for_keys(wanted.option), is_for_sql=is_for_sql)
+        table = TopicTable(self.session(), topic, values=of_values, keys=of_keys)
+        table.value_formats = values.formats
+        return table
