@@ -8,23 +8,27 @@ from typing import Final
 from raftlog.admin.configs import ConfigAdmin
 from raftlog.admin.connected import connect
 from raftlog.admin.queries.configs import APPEND, DELETE, SET, SUBTRACT, Change, Resource
-from raftlog.client.errors import ClientError
+from raftlog.client.brokers import Brokers
+from raftlog.client.errors import ClientError, Unreachable
 
 from .command import CommandSession
 from .outcomes import Outcome, report
-from .terminal.output import print_warning
+from .terminal.output import confirm, print_warning
 
+MAY_GIVE_UP: Final = ("archive.claim", "remote.storage.enable")
 OPERATION_NAMES: Final = ("set", "unset", "append", "subtract")
 
 
-def change(session: CommandSession, resources: Sequence[Resource], changes: Sequence[Change], *, validate_only: bool) -> int:
+def change(session: CommandSession, resources: Sequence[Resource], changes: Sequence[Change], *, validate_only: bool, yes: bool) -> int:
     """Make the same changes to resources of one kind, and report the results."""
     given = {
         operation: {each.name: each.value or "" for each in changes if each.operation == operation} for operation in (SET, DELETE, APPEND, SUBTRACT)
     }
     failed: dict[str, ClientError] = {}
-    with connect(ConfigAdmin, session) as admin:
-        unknown = admin.alter_configs(
+    with Brokers(session) as brokers:
+        if _show_losses(brokers, resources, changes) and not validate_only:
+            confirm("Give this up?", yes=yes)
+        unknown = connect(ConfigAdmin, brokers).alter_configs(
             resources[0].kind,
             [resource.fields["name"] for resource in resources],
             configs=given[SET],
@@ -45,3 +49,23 @@ def change(session: CommandSession, resources: Sequence[Resource], changes: Sequ
         line=lambda outcome: f"{verb} {outcome.subject}: {', '.join(each.name for each in changes)}",
         summary={"changes": made, "validate_only": validate_only},
     )
+
+
+def _show_losses(brokers: Brokers, resources: Sequence[Resource], changes: Sequence[Change]) -> bool:
+    """Print the archived data that the changes give up. Return False if there is none."""
+    if not any(each.name in MAY_GIVE_UP for each in changes):
+        return False
+    from raftlog.admin.archive_losses import archive_losses  # It loads the protocol, which is slow.
+
+    try:
+        losses = archive_losses(brokers, resources, changes)
+    except Unreachable:
+        raise
+    except ClientError as error:
+        print_warning(f"this may give up archived data, and the cluster can't tell which: {error}")
+        return True
+    if losses:
+        print_warning("this gives up archived data:")
+    for line in losses:
+        print_warning(f"  {line}")
+    return bool(losses)

@@ -102,6 +102,7 @@ COMMANDS: Final[Mapping[str, tuple[str, ...]]] = {
         "cluster.scrub",
         "cluster.move_replicas",
         "cluster.features",
+        "cluster.archive",
         "cluster.add",
         "cluster.rebalance",
         "cluster.decommission",

@@ -8,6 +8,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from raftlog.admin.acls import AclAdmin
+from raftlog.admin.archive import ArchiveAdmin
 from raftlog.admin.arguments import Names, one_name
 from raftlog.admin.checked_calls import seconds_of
 from raftlog.admin.cluster import ClusterAdmin
@@ -40,6 +41,7 @@ class Admin(
     TransactionAdmin,
     ClusterAdmin,
     DamageAdmin,
+    ArchiveAdmin,
     QuorumAdmin,
     MoveAdmin,
     UserAdmin,

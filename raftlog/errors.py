@@ -51,6 +51,10 @@ class StoreError(RaftlogError):
     """The archive can't be used now. This is an outage: it says nothing about the records there, or about the local disks."""
 
 
+class StoreFull(StoreError):
+    """The archive has no room for a write. Reads and deletions still work."""
+
+
 class ObjectMissing(StoreError):
     """An object was not found. So is every object of a drive that is not mounted, if its empty directory is there."""
 

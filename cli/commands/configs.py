@@ -21,7 +21,7 @@ from raftlog.admin.queries.configs import (
 from ..command import CommandSession, command
 from ..completion import complete_resource_kind, complete_resource_name
 from ..config_changes import change
-from ..options import ValidateOption
+from ..options import ValidateOption, YesOption
 from ..terminal.output import print_json, print_list, print_rows, print_text
 
 app = typer.Typer(help="Show and change the configs of topics, brokers, groups and client metrics.", no_args_is_help=True)
@@ -71,9 +71,10 @@ def set_configs(
     name: NameArgument,
     settings: Annotated[list[str], typer.Argument(metavar="CONFIG=VALUE", help="NAME=VALUE sets a config; NAME+=ITEM and NAME-=ITEM change a list.")],
     validate_only: ValidateOption = False,
+    yes: YesOption = False,
 ) -> int:
     """Set configs, or add items to a list and remove them."""
-    return change(session, [parse_resource(kind, name)], parse_changes(settings), validate_only=validate_only)
+    return change(session, [parse_resource(kind, name)], parse_changes(settings), validate_only=validate_only, yes=yes)
 
 
 @command(app, "unset")
@@ -83,9 +84,10 @@ def unset(
     name: NameArgument,
     keys: Annotated[list[str], typer.Argument(metavar="CONFIG")],
     validate_only: ValidateOption = False,
+    yes: YesOption = False,
 ) -> int:
     """Return configs to their default values."""
-    return change(session, [parse_resource(kind, name)], parse_changes((), keys), validate_only=validate_only)
+    return change(session, [parse_resource(kind, name)], parse_changes((), keys), validate_only=validate_only, yes=yes)
 
 
 @command(app, "list")

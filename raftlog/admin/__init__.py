@@ -2,7 +2,7 @@
 
 Data:     topics.py, offsets.py (also deletes records), elections.py, configs.py
 Clients:  groups.py (with group_results.py and group_lag.py), transactions.py
-Cluster:  cluster.py, quorum.py, moving.py (its work is done in moves/)
+Cluster:  cluster.py, quorum.py, moving.py (its work is done in moves/), archive.py (with archive_losses.py)
 Damage:   damage.py (with damage_results.py; its work is done in scrubbing.py and losses.py)
 Access:   users.py, acls.py, quotas.py, tokens.py
 

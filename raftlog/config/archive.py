@@ -23,6 +23,12 @@ class ArchiveSettings(StreamsSettings):
 
     archive_url: str = setting("", "Where the cluster keeps its archive: a directory, or s3://BUCKET/PREFIX. Default: it has none.")
     archive_interval_ms: Long = setting(300000, "The longest time until a record is in the archive.", _CLUSTER_WIDE, minimum=100)
+    archive_history_ms: Long = setting(
+        86400000,
+        "How far back a restore can return. Deleted records stay in the archive for so long. 0: only to the newest moment.",
+        _CLUSTER_WIDE,
+        minimum=0,
+    )
     archive_read_only: bool = setting(False, "Read the archive, but never write to it or delete from it.")
     archive_claim: str = setting(
         "",
@@ -41,9 +47,10 @@ class ArchiveSettings(StreamsSettings):
         604800000, "How long a deleted topic stays in the archive. -1: for ever.", _CLUSTER_WIDE, minimum=-1
     )
 
-    log_remote_storage_enable: bool = setting(False, "New topics that are not compacted get remote.storage.enable=true.")
+    log_remote_storage_enable: bool = setting(False, "New topics that are not compacted are tiered. They stay so if this is turned off.")
     archive_s3_endpoint: str | None = setting(None, "The server of the bucket, such as https://s3.example.com:9000. Default: Amazon S3.")
     archive_s3_region: str | None = setting(None, "The region of the bucket. Default: us-east-1.")
+    archive_s3_bucket_in_host: bool = setting(False, "Name the bucket in the host name of each request, not in the path. Some servers need that.")
     archive_s3_credentials: str | None = setting(
         None,
         "Where the credentials for the bucket come from. Default: keys, if archive.s3.access.key.id is set.",

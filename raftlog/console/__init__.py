@@ -10,7 +10,7 @@ decoding.py   records with a schema                   serving.py   the HTTP serv
 rows.py       what a list keeps of its records        fields.py    the fields of records as columns
 queries.py    runs SQL in processes, within limits    query_process.py   the process of one query
 node_metrics.py   what only the metrics of nodes tell     differences.py     two versions of a schema, compared
-proxied.py    the console below a path, behind a proxy
+proxied.py    the console below a path, behind a proxy     archive.py   the age of the backup, and where tiered records lie
 pages/        one module for each page, with its template beside it
 layout/       what all pages share                    static/      styles and scripts, served as they are
 

@@ -37,6 +37,7 @@ _OF_CLIENT: Final = f"{_OF_MANAGER}remote.log.metadata.common.client."
 _CLIENTS_HAVE: Final = ("ssl.", "sasl.jaas.config", "sasl.login.", "sasl.oauthbearer.")
 _ONLY_SERVERS_HAVE: Final = ("ssl.client.auth", "ssl.principal.mapping.rules")
 _CREDENTIALS: Final = "archive.s3.credentials"
+_BUCKET_IN_HOST: Final = "archive.s3.bucket.in.host"
 _KEY_ID: Final = "archive.s3.access.key.id"
 _S3_NAMES: Final[Mapping[str, str]] = {
     "archive.s3.endpoint": "storage.s3.endpoint.url",
@@ -49,7 +50,7 @@ _PROVIDERS: Final[Mapping[str, str]] = {
     "environment": "software.amazon.awssdk.auth.credentials.EnvironmentVariableCredentialsProvider",
     "anonymous": "software.amazon.awssdk.auth.credentials.AnonymousCredentialsProvider",
 }
-TRANSLATED: Final = frozenset({_URL, "archive.cache.bytes", _CREDENTIALS, *_S3_NAMES})
+TRANSLATED: Final = frozenset({_URL, "archive.cache.bytes", _CREDENTIALS, _BUCKET_IN_HOST, *_S3_NAMES})
 _UNREADABLE: Final[Mapping[str, str]] = {"compression.enabled": "compresses", "encryption.enabled": "encrypts"}
 _KEEPING: Final = ("cleanup.policy=delete", "retention.ms=-1", "retention.bytes=-1")
 _TOPIC_CHARACTERS_MAX: Final = 232  # With its id, it fills the 255 bytes of a folder's name.
@@ -82,7 +83,7 @@ def for_kafka(converted: Mapping[str, str], settings: Settings, image: MetadataI
     result = Translation({**converted, **added, **(_client(converted, settings) if settings.is_broker else {})})
     result.notes += [
         *backend.notes,
-        "Kafka needs Aiven's tiered storage plugin on its class path: see `raftlog docs archive`",
+        "Kafka needs Aiven's tiered storage plugin on its class path: see `raftlog docs archive-reference`",
         "Kafka continues the tiered topics, but makes no backup: `raftlog restore` must not be used until raftlog runs this cluster again",
     ]
     if _partition_count(image) is None and not settings.is_controller:
@@ -107,7 +108,7 @@ def _backend(settings: Settings) -> Translation:
         "key.prefix": place.prefix and f"{place.prefix}/",
         **{theirs: getattr(settings, KEYS[ours].field) for ours, theirs in _S3_NAMES.items()},
         "storage.s3.region": settings.archive_s3_region or "us-east-1",
-        "storage.s3.path.style.access.enabled": settings.archive_s3_endpoint and "true",
+        "storage.s3.path.style.access.enabled": "false" if settings.archive_s3_bucket_in_host else settings.archive_s3_endpoint and "true",
         _PROVIDER: _PROVIDERS.get(settings.archive_s3_credentials or ""),
     }
     result = Translation({name: value for name, value in found.items() if value})
@@ -186,7 +187,8 @@ def _take_s3(rest: dict[str, str], take: Callable[[str], str]) -> list[str]:
     """Translate the server and the credentials. Return obstacles. Kafka ignores raftlog's settings, so its file may have them already."""
     found = {ours: value for ours, theirs in _S3_NAMES.items() if (value := take(theirs))}
     provider, is_temporary = take(_PROVIDER), bool(take("storage.aws.session.token"))
-    take("storage.s3.path.style.access.enabled")
+    if take("storage.s3.path.style.access.enabled").lower() == "false":
+        found[_BUCKET_IN_HOST] = "true"
     if is_temporary or _CREDENTIALS in rest:
         found = {name: value for name, value in found.items() if not name.startswith(("archive.s3.access", "archive.s3.secret"))}
     for source, name in _PROVIDERS.items():

@@ -1,4 +1,4 @@
-"""Finds the state of the archive: by asking the brokers, or from their settings."""
+"""Finds the state of the archive from the settings of brokers that need not run."""
 
 from __future__ import annotations
 
@@ -6,11 +6,7 @@ import os
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 
-from raftlog.admin.queries.configs import BROKER, Resource, describe_configs
-from raftlog.client.brokers import Brokers
-from raftlog.client.errors import ClientError
 from raftlog.config.archive_url import parse_url
-from raftlog.protocol.archive_report import CONFIG_NAME, ArchiveReport
 
 from .facts import Damage
 from .findings import listed
@@ -18,18 +14,6 @@ from .findings import listed
 if TYPE_CHECKING:
     from raftlog.config.node import Settings
     from raftlog.core.metadata.image import MetadataImage
-
-
-def archive_reports(brokers: Brokers) -> dict[int, ArchiveReport | None]:
-    """Return the report of each broker that answers, or None if it has no archive. Raises ClientError."""
-    found: dict[int, ArchiveReport | None] = {}
-    for node in brokers.node_ids():
-        texts = [config.value for config in describe_configs(brokers, Resource(BROKER, str(node)), [CONFIG_NAME]) if config.name == CONFIG_NAME]
-        try:
-            found[node] = ArchiveReport.parse(texts[0] or "") if texts else None
-        except ValueError as error:
-            raise ClientError(f"the report of broker {node} on the archive can't be read: {error}") from None
-    return found
 
 
 def damages_of_archive(brokers: Sequence[Settings], image: MetadataImage) -> Iterator[Damage]:

@@ -12,6 +12,7 @@ from typing import Any, Final, NamedTuple
 
 from raftlog.admin.acls import Acl, AclAdmin
 from raftlog.admin.connected import connect
+from raftlog.admin.queries.archive import archive_reports
 from raftlog.admin.queries.cluster import machines_of, registered_brokers
 from raftlog.admin.queries.configs import BROKER, SOURCES, TOPIC, Resource, describe_configs, describe_several
 from raftlog.admin.queries.log_dirs import directories_of
@@ -28,7 +29,6 @@ from raftlog.client.wire import WireClient
 from raftlog.errors import RaftlogError
 from raftlog.ids import GROUP_METADATA_TOPIC, MACHINE_SETTING, TRANSACTION_STATE_TOPIC, TopicPartition
 
-from .archive import archive_reports
 from .aside import set_aside_in_cluster
 from .checks.clients import OPEN_MS_MAX
 from .checks.nodes import SILENT_MS_MAX

@@ -8,6 +8,7 @@ A whole cluster, for `raftlog up`, `status` and `down`:
   first_start.py    cleans up after a failed first start   last_start.py    what the last start has noted
   base_port.py      moves its ports                        growth.py        adds nodes
   vanished.py       notices lost nodes                     last_uploads.py  whether its stop has left records out of the archive
+  archive_watch.py  whether it can use its archive
 
 A new cluster from an archive:
   restore.py        the order of the steps                 restore_files.py its options and its directory

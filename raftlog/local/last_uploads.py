@@ -1,49 +1,63 @@
-"""Finds out whether the nodes of `raftlog up` have archived everything when they stopped. It reads their logs, and asks nobody."""
+"""Finds out whether the nodes of `raftlog up` have archived everything when they stopped.
+
+Each broker leaves a status file for this. See `core/tiering/last_stop.py`.
+"""
 
 from __future__ import annotations
 
 import contextlib
+from collections.abc import Mapping
 from pathlib import Path
-from typing import Final
 
 from raftlog.client.errors import ClientError
-from raftlog.protocol.archive_report import LEFT_NOTHING, LEFT_SOMETHING
+from raftlog.core.tiering.last_stop import LAST_STOP_FILE, LastStop
 
-from .node_files import CONFIG_FILE, LOG_FILE, config_of, node_numbers, read_properties
-
-READ_BYTES_MAX: Final = 2**20  # At the end of each log.
+from .node_files import config_of, log_directories, node_numbers, read_properties
 
 
 class LastUploads:
-    """Create it before the nodes are asked to stop, and call `warning` after their end. Neither raises an error."""
+    """Create it before the nodes are asked to stop, and call `warning` after their end.
+
+    Neither raises an error.
+    """
 
     def __init__(self, directory: Path) -> None:
-        self._sizes: dict[Path, int] = {}
+        self._settings: dict[int, Mapping[str, str]] = {}
         with contextlib.suppress(OSError):
-            logs = (config_of(directory, number).with_name(LOG_FILE) for number in node_numbers(directory))
-            self._sizes = {log: log.stat().st_size for log in logs if log.exists()}
+            for number in node_numbers(directory):
+                with contextlib.suppress(ClientError):
+                    self._settings[number] = read_properties(config_of(directory, number))
+        self._earlier = {number: _stops(each) for number, each in self._settings.items()}
 
     def warning(self) -> str | None:
         """Return what to tell the user, or None if the archive has everything, or if there is none."""
-        if (log := next((log for log, size_bytes in self._sizes.items() if _may_lack(log, size_bytes)), None)) is None:
-            return None
-        return (
-            f"the archive may lack the last records or changes: see the end of {log}. They stay on the disks. "
-            "Before a restore, start the cluster, stop its clients, and wait until `raftlog doctor` says that the archive is up to date"
-        )
+        for number in self._settings:
+            if lacks := self._lacks(number):
+                return (
+                    f"the archive may lack {lacks} (node {number}). They stay on the disks. "
+                    "Before a restore, start the cluster, stop its clients, "
+                    "and run `raftlog cluster archive`"
+                )
+        return None
+
+    def _lacks(self, number: int) -> str:
+        settings = self._settings[number]
+        for stop in _stops(settings) - self._earlier[number]:
+            return stop.lacks
+        if _writes_archive(settings):
+            return "the last records of a broker that was killed or not running"
+        return ""
 
 
-def _may_lack(log: Path, former_bytes: int) -> bool:
-    """A broker with an archive that has said nothing was killed, or was not running."""
-    text = ""
-    with contextlib.suppress(OSError), log.open("rb") as file:
-        size_bytes = log.stat().st_size
-        file.seek(max(former_bytes if former_bytes <= size_bytes else 0, size_bytes - READ_BYTES_MAX))  # It may have been rotated.
-        text = file.read(READ_BYTES_MAX).decode(errors="replace")
-    if LEFT_SOMETHING in text or LEFT_NOTHING in text:
-        return LEFT_SOMETHING in text
-    try:
-        settings = read_properties(log.with_name(CONFIG_FILE))
-    except ClientError:
-        return False
-    return bool(settings.get("archive.url")) and settings.get("archive.read.only") != "true" and "broker" in settings.get("process.roles", "broker")
+def _stops(settings: Mapping[str, str]) -> set[LastStop]:
+    found = set()
+    for directory in log_directories(settings):
+        with contextlib.suppress(OSError, ValueError):
+            found.add(LastStop.decode((directory / LAST_STOP_FILE).read_bytes()))
+    return found
+
+
+def _writes_archive(settings: Mapping[str, str]) -> bool:
+    is_broker = "broker" in settings.get("process.roles", "broker")
+    is_read_only = settings.get("archive.read.only") == "true"
+    return is_broker and bool(settings.get("archive.url")) and not is_read_only

@@ -26,7 +26,7 @@ from raftlog.core.metadata import records as r
 from raftlog.core.metadata.entities import EMPTY
 from raftlog.core.metadata.features import check_level
 from raftlog.core.metadata.image import MetadataImage
-from raftlog.core.tiering.owners import ALL_BROKERS, RUN_TAKE, Link
+from raftlog.core.tiering.owners import ALL_BROKERS, RUN_TAKE, Link, link_key
 from raftlog.core.tiering.state import State, is_carried
 from raftlog.environment import ObjectStore
 from raftlog.errors import ConfigError, RaftlogError, StoreError
@@ -35,11 +35,12 @@ from raftlog.quorum.disk.snapshots import write_bootstrap_checkpoint
 from raftlog.restore.expiry import ExpiredTopic, expired_text, expired_topics, expiry_notices, keeping_all
 from raftlog.restore.logs import system_environment, write_logs
 from raftlog.restore.metadata import NewTopic, Numbers, first_records, notices_of, numbers_after, place
+from raftlog.restore.moments import choose_basis, restorable_moments
 from raftlog.restore.plan import Plan, make_plan
 from raftlog.restore.report import Findings, findings_of
 from raftlog.restore.survey import Survey, Surveyor
 from raftlog.restore.topics import Selection, own_topic
-from raftlog.storage.archived_cluster import read_owner, read_state, take_over
+from raftlog.storage.archived_cluster import link_numbers, mend_links, read_last_whole_link, take_over
 from raftlog.storage.stores.opening import open_store
 from raftlog.text.display import counted, duration_text
 
@@ -48,9 +49,10 @@ from .node_files import FOLDER, cluster_settings, found_cluster_id, read_propert
 from .restore_files import READ_ONLY, RestoreOptions, check_outside, filling, ignores_case, prepare_nodes
 from .restored_access import Access, was_closed, without_access
 
-__all__ = ["Restore", "RestoreOptions", "restore_cluster"]
+__all__ = ["Restore", "RestoreOptions", "moments_of", "restore_cluster"]
 
 LOSSES_NAMED_MAX: Final = 3
+OF_ARCHIVE: Final = ("archive.", "log.remote.", "log.local.retention.")  # The settings that a cluster without an archive does not get.
 SILENCE_MS_MIN: Final = 5000  # A keeper with a short period may still be this late.
 LOOK_MS: Final = 1000  # Between two looks at the claim.
 TAKEN: Final = f"The archive may be taken over already, so repeat the restore. To give it back to its former cluster instead, {RUN_TAKE} there"
@@ -93,6 +95,29 @@ def restore_cluster(options: RestoreOptions, *, on_progress: OnProgress = lambda
         raise known if isinstance(known, ClientError) else ClientError(str(known)) from None
 
 
+def moments_of(archive: str, settings: Mapping[str, str] | None = None, *, on_progress: OnProgress = lambda _: None) -> list[int]:
+    """Return the times of the moments that can be restored, in milliseconds, the oldest first. Raises ClientError."""
+
+    async def read(store: ObjectStore, url: str) -> list[int]:
+        try:
+            if not await link_numbers(store):
+                raise _no_archive(url)
+            return [each.time_ms for each in await restorable_moments(store)]
+        finally:
+            await store.close()
+
+    try:
+        pairs = store_settings(archive, settings or {}, tell=lambda text: on_progress(Progress(text)))
+        return asyncio.run(read(open_store(settings_of_store(pairs)), pairs[URL]))
+    except RaftlogError as error:
+        raise error if isinstance(error, ClientError) else ClientError(str(error)) from None
+
+
+def _no_archive(url: str) -> ClientError:
+    advice = "the bucket and the prefix" if url.lower().startswith("s3:") else "the address, and that its drive is mounted"
+    return ClientError(f"{url} is no archive of raftlog. Check {advice}")
+
+
 class _Restorer:
     def __init__(self, options: RestoreOptions, runner: asyncio.Runner, store: ObjectStore, folder: Path, on_progress: OnProgress) -> None:
         self.is_taken = False
@@ -103,32 +128,35 @@ class _Restorer:
         self._on_progress = on_progress
         self._environment = system_environment()
         self._node_count = len(options.node_ids)
+        self._link_notices: list[str] = []
+        self._link_losses: list[str] = []
 
     def run(self, of_store: Mapping[str, str]) -> Restore:
         options, store = self._options, self._store
-        owner = self._run(read_owner(store))
-        if owner is None:
-            advice = "the bucket and the prefix" if of_store[URL].lower().startswith("s3:") else "the address, and that its drive is mounted"
-            raise ClientError(f"{of_store[URL]} is no archive of raftlog. Check {advice}")
-        state = self._run(read_state(store, notice=lambda _: None))
+        owner = self._read_owner(of_store[URL])
+        state = self._run(choose_basis(store, options.at)).state
         access = self._access(state)
         pairs = _former_settings(state) | ({} if access is None else access.settings(state)) | dict(options.settings) | dict(of_store)
-        pairs |= {READ_ONLY: "true"} if options.read_only else {}
+        if options.download:
+            pairs = {name: value for name, value in pairs.items() if not name.startswith(OF_ARCHIVE)}
+        elif options.read_only:
+            pairs[READ_ONLY] = "true"
         nodes, commands = list[Settings](), list[str]()
         if not options.dry_run:
             configs, commands = prepare_nodes(options, options.directory, pairs, is_secure=access is not None)
             nodes = [load(overrides=read_properties(config)) for config in configs]
         of_records = {name: value for name, value in pairs.items() if is_carried(name) or key_of(name) is None}
         settings = nodes[0] if nodes else load(ANY_NODE, overrides=cluster_settings(self._node_count) | of_records)
-        selection, keeps_all = Selection(topics=options.topics, deleted=options.deleted), not options.dry_run
+        selection = Selection(topics=options.topics, deleted=options.deleted, at=options.at, downloads_all=options.download, verifies=options.verify)
+        keeps_all = not options.dry_run
         surveyor = Surveyor(store, self._folder, selection, settings, node_count=self._node_count, keeps_all=keeps_all, on_progress=self._on_progress)
-        remote_metadata = own_topic(REMOTE_METADATA_TOPIC, uuid.uuid4(), settings, node_count=self._node_count)
+        remote_metadata = None if options.download else own_topic(REMOTE_METADATA_TOPIC, uuid.uuid4(), settings, node_count=self._node_count)
         survey, plan = self._look(surveyor, remote_metadata, owner.generation + 1)
         now_ms = self._environment.clock.wall_ms()  # Both looks use it, so that nothing else expires after the takeover.
         expired = expired_topics(survey, now_ms=now_ms, keeps=options.keep_expired)
         needs_choice = self._check_expired(expired)
         cluster_id, link = found_cluster_id(Path(nodes[0].metadata_directory)) if nodes else None, None
-        if cluster_id is not None and not options.read_only:
+        if cluster_id is not None and options.takes_over:
             link = self._take_over(cluster_id, owner)
             survey, plan = self._look(surveyor, remote_metadata, link.generation)
             expired = expired_topics(survey, now_ms=now_ms, keeps=options.keep_expired)
@@ -138,14 +166,33 @@ class _Restorer:
         if cluster_id is not None:
             self._write(nodes, survey, plan, image, remote_metadata, cluster_id=cluster_id, link=link, generation=owner.generation + 1)
         notices = [*self._access_notices(state, access), *notices_of(image, list(survey.chosen.topics.values()), self._node_count)]
-        notices += expiry_notices(survey, expired, keeps=options.keep_expired, read_only=options.read_only, now_ms=now_ms)
-        findings = findings_of(survey, plan, survey.state.image, notices, expired)
+        notices += expiry_notices(survey, expired, keeps=options.keep_expired, read_only=not options.takes_over, now_ms=now_ms)
+        notices += [*self._link_notices, *self._archive_notices(survey)]
+        findings = findings_of(survey, plan, survey.state.image, notices, expired, takes_over=options.takes_over)
         return Restore(findings=findings, cluster_id=cluster_id, start_commands=commands, is_secure=access is not None, needs_choice=needs_choice)
+
+    def _read_owner(self, url: str) -> Link:
+        owner = self._run(read_last_whole_link(self._store, notice=self._link_notices.append))
+        if owner is None:
+            raise ClientError(self._link_notices[0]) if self._link_notices else _no_archive(url)
+        if self._run(link_numbers(self._store))[:1] != [0]:
+            self._link_losses.append(f"{link_key(0)} is missing, as if {url} had only what was written while its drive was not mounted")
+        return owner
+
+    def _archive_notices(self, survey: Survey) -> list[str]:
+        """Say whether the new cluster depends on the archive."""
+        if self._options.download:
+            return ["the new cluster has all records on its disks, and no backup. Start it with --archive and an empty place to get one"]
+        if not (remote := [each.name for each in survey.all() if each.lineage is not None]):
+            return []
+        where = f"records of {counted(len(remote), 'partition')}, such as {remote[0]}, are only in the archive"
+        limit = "" if self._options.takes_over else ", as long as its owner keeps them"
+        return [f"{where}, where the new cluster reads them{limit}. --download puts them on its disks"]
 
     def _check_expired(self, expired: list[ExpiredTopic]) -> bool:
         """Raise ClientError if the options must say what becomes of expired records, and do not. A dry run returns True instead."""
         options, urgent = self._options, [each for each in expired if each.needs_choice]
-        if not urgent or options.keep_expired or options.drop_expired or options.read_only:
+        if not urgent or options.keep_expired or options.drop_expired or not options.takes_over:
             return False
         if options.dry_run:
             return True
@@ -169,11 +216,12 @@ class _Restorer:
             return [access.notice(options.directory / ("" if options.voters is None else "node-*") / FOLDER)]
         return ["the former cluster was closed, but with --insecure this one asks for no login and applies no ACL"] if was_closed(state) else []
 
-    def _look(self, surveyor: Surveyor, remote_metadata: NewTopic, generation: int) -> tuple[Survey, Plan]:
+    def _look(self, surveyor: Surveyor, remote_metadata: NewTopic | None, generation: int) -> tuple[Survey, Plan]:
         """Read the archive, and raise an error if it can't be restored as the options ask."""
         survey = self._run(surveyor.survey())
         if survey.losses:  # A listing may lack an object that a running cluster has written during it.
             survey = self._run(surveyor.survey())
+        survey.outdated.extend(self._link_losses)
         if (losses := survey.losses) and not self._options.accept_loss and not self._options.dry_run:
             more = f"; and {counted(len(losses) - LOSSES_NAMED_MAX, 'other problem')}" if len(losses) > LOSSES_NAMED_MAX else ""
             advice = "Put missing objects back, or restore the rest with --accept-loss. --dry-run shows where each partition would begin and end"
@@ -198,9 +246,14 @@ class _Restorer:
             used = f"the cluster {first_seen.cluster_id} has used this archive {duration_text(age_ms / 1000)} ago, and may still be running"
             wait = f"Waiting {duration_text(max(1, (silence_ms - age_ms) / 1000))} to find out; --yes skips that"
             self._on_progress(Progress(f"{used}. {'It loses the archive now' if self._options.yes else wait}"))
+        if first_seen.returns_to is not None and first_seen.cluster_id != cluster_id:
+            restored = f"the cluster {first_seen.cluster_id} was restored from this archive"
+            back = f"To use that one instead, do not start this one, and {RUN_TAKE} there"
+            self._on_progress(Progress(f"{restored}, has not run yet, and loses it now. {back}"))
         if not self._options.yes:
             self._run(self._check_unused(first_seen, wait_ms=silence_ms - age_ms))
         self.is_taken = True
+        self._run(mend_links(self._store))
         return self._run(take_over(self._store, cluster_id=cluster_id, now_ms=environment.clock.wall_ms(), random=environment.random))
 
     async def _check_unused(self, first_seen: Link, *, wait_ms: int) -> None:
@@ -209,7 +262,7 @@ class _Restorer:
         end_ms = clock.monotonic_ms() + wait_ms
         while True:
             left_ms = end_ms - clock.monotonic_ms()
-            if (owner := await read_owner(self._store) or first_seen) != first_seen:
+            if (owner := await read_last_whole_link(self._store, notice=lambda _: None) or first_seen) != first_seen:
                 raise ClientError(
                     f"the cluster {owner.cluster_id} is using this archive, and could not archive any more after a restore. "
                     "Stop it, rehearse with --read-only, or take its archive with --yes"
@@ -224,7 +277,7 @@ class _Restorer:
         survey: Survey,
         plan: Plan,
         image: MetadataImage,
-        remote_metadata: NewTopic,
+        remote_metadata: NewTopic | None,
         *,
         cluster_id: str,
         link: Link | None,
@@ -232,7 +285,9 @@ class _Restorer:
     ) -> None:
         """The first active controller copies `bootstrap.checkpoint` to the metadata log, in one transaction."""
         environment, numbers = self._environment, _numbers(survey, generation if link is None else link.generation)
-        topics = {**survey.chosen.topics, REMOTE_METADATA_TOPIC: remote_metadata}
+        topics = dict(survey.chosen.topics)
+        if remote_metadata is not None:
+            topics[REMOTE_METADATA_TOPIC] = remote_metadata
         placed = place(topics.values(), self._options.node_ids)
         self._run(
             write_logs(

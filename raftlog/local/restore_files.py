@@ -16,6 +16,7 @@ from typing import Final, NamedTuple
 
 from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.ids import METADATA_TOPIC, new_kafka_id
+from raftlog.restore.moments import At
 from raftlog.system.files import patiently, sync_directory
 from raftlog.text.shell import shell_command
 
@@ -52,6 +53,9 @@ class RestoreOptions:
     settings: Mapping[str, str] = field(default_factory=dict)  # They are written into the files of all nodes.
     topics: Sequence[str] = ()
     deleted: Sequence[str] = ()
+    at: At = None  # A time in milliseconds, or "latest": all partitions are cut at that moment.
+    download: bool = False  # The new cluster has all records on its disks, and no archive.
+    verify: bool = False  # Read the contents of remote segments, too.
     read_only: bool = False
     accept_loss: bool = False
     keep_expired: bool = False  # All topics with records get retention.ms=-1, so that none expires.
@@ -74,8 +78,15 @@ class RestoreOptions:
             raise InvalidArgument(f"--voters {self.voters} is not ID@HOST:PORT,… with a different id for each node")
         if wrong := next((name for name in self.settings if name in OF_ONE_NODE or name == "controller.quorum.voters"), None):
             raise InvalidArgument(f"--set {wrong} would be the same for all nodes; see --nodes, --voters, --host and --base-port")
+        if isinstance(self.at, int) and self.takes_over and not self.dry_run:
+            raise InvalidArgument("--at TIME needs --read-only or --download, so that the archive keeps the later records. --at latest does not")
         if READ_ONLY in self.settings:
             raise InvalidArgument(f"use --read-only instead of --set {READ_ONLY}")
+
+    @property
+    def takes_over(self) -> bool:
+        """True if the new cluster becomes the owner of the archive."""
+        return not self.read_only and not self.download
 
     @property
     def node_ids(self) -> list[int]:

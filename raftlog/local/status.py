@@ -11,6 +11,7 @@ from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
 from raftlog.client.session import Session
 
+from .archive_watch import ArchiveWatch
 from .node_files import FOLDER, client_address, prepared_nodes
 from .protection import ADMIN
 from .running import process_of, services_of
@@ -63,7 +64,7 @@ def _view_of(directory: Path, addresses: Mapping[int, str]) -> ClusterView | Non
     config = login if login.exists() else None
     try:
         with Brokers(Session(",".join(addresses.values()), timeout_s=REQUEST_TIMEOUT_S, config=config)) as brokers:
-            view = look(brokers)[0]
+            view = replace(look(brokers)[0], archive_warning=ArchiveWatch().warning(brokers))
     except ClientError:
         return None
     return replace(view, brokers=frozenset(node for node in view.brokers if node not in addresses or answers(addresses[node], config)))

@@ -129,6 +129,7 @@ def run_cluster(cluster: OpenCluster, observer: Observer, stop: Stop) -> bool:
 
 def _supervise(cluster: OpenCluster, watch: Watch, beside: Beside, observer: Observer, stop: Stop) -> bool:
     is_ready = is_kept = False
+    archive_warning = None
     while not stop.requests_s:
         for event in cluster.supervisor.tick():
             observer.event(event.kind, event.text, node=event.node_id)
@@ -139,6 +140,9 @@ def _supervise(cluster: OpenCluster, watch: Watch, beside: Beside, observer: Obs
         if not is_kept and (is_complete or seconds > READY_S_MAX):  # Before anybody learns that the cluster can be used.
             is_kept = True
             FirstStart(cluster.options.directory).done()
+        if view is not None and view.archive_warning not in (None, archive_warning):
+            archive_warning = view.archive_warning  # Before `ready`, after which a detached command is gone.
+            observer.event("archive", f"warning: {archive_warning}")
         if is_complete and not is_ready:
             is_ready = True
             servers = ",".join(node.address for node in cluster.supervisor.nodes)

@@ -14,6 +14,8 @@ from typing import TYPE_CHECKING, Any, Final
 from raftlog.client.errors import ClientError
 from raftlog.ids import TopicPartition
 
+from .archive_watch import ArchiveWatch
+
 if TYPE_CHECKING:
     from raftlog.client.brokers import Brokers
 
@@ -37,6 +39,7 @@ class ClusterView:
     leads: Mapping[int, int] = field(default_factory=dict)
     in_sync: Mapping[int, int] = field(default_factory=dict)
     messages_per_s: float | None = None
+    archive_warning: str | None = None
 
     def role_of(self, node_id: int) -> str:
         """What a node does in the quorum of the controllers."""
@@ -53,6 +56,7 @@ class Watch:
         self.view: ClusterView | None = None
         self.addresses = addresses
         self.config = config
+        self._archive = ArchiveWatch()
         self._answered: set[int] = set()
         self._ends: tuple[float, int] | None = None
         self._stop = threading.Event()
@@ -74,7 +78,10 @@ class Watch:
                 while not self._stop.is_set():
                     view, metadata = look(brokers)
                     view = replace(view, brokers=frozenset(filter(self._has_answered, view.brokers)))
-                    self.view = self._with_rate(view, brokers, metadata) if view.brokers >= set(self.addresses) else view
+                    if view.brokers >= set(self.addresses):
+                        view = replace(view, archive_warning=self._archive.warning(brokers))
+                        view = self._with_rate(view, brokers, metadata)
+                    self.view = view
                     self._stop.wait(PAUSE_S if self.view.brokers >= set(self.addresses) else STARTING_PAUSE_S)
             self.view = None
             servers.rotate(-1)  # The first one may accept connections without answering.
@@ -123,13 +130,15 @@ def summarise(metadata: Any, *, controller: int | None, added: Mapping[TopicPart
     from raftlog.admin.queries.partitions import health_of, is_internal
 
     partitions = [partition for topic in metadata.topics for partition in topic.partitions]
+    health = health_of(metadata.topics, added)
     return ClusterView(
         brokers=frozenset(broker.node_id for broker in metadata.brokers),
         controller=controller,
         voters=voters,
         topics=sum(not is_internal(topic) for topic in metadata.topics),
         partitions=sum(len(topic.partitions) for topic in metadata.topics if not is_internal(topic)),
-        **health_of(metadata.topics, added),
+        under_replicated=health["under_replicated"],
+        leaderless=health["leaderless"],
         leads=Counter(partition.leader_id for partition in partitions),
         in_sync=Counter(node for partition in partitions for node in partition.isr_nodes),
     )

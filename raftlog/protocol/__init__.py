@@ -8,6 +8,7 @@ batches.py        record batches. partial_batches.py, compression.py and checksu
 control_records.py, consumer_protocol.py, principals.py    smaller formats
 aside_report.py, archive_report.py, health_report.py    what a broker tells `raftlog doctor`
 repair_requests.py, scrub_report.py   our own requests that check and repair replicas; what a broker has found
+archive_questions.py    what the commands ask a broker about its archive
 log_ends.py       how the logs of replicas compare, and our own request that reports them
 clocks.py         our own request with which nodes compare their clocks
 declarations.py   how to declare a record type of an internal topic

@@ -12,15 +12,17 @@ import msgspec
 from raftlog.protocol.aside_report import BYTES_MAX
 
 CONFIG_NAME: Final = "raftlog.archive"
+MOMENT_CONFIG_PREFIX: Final = "raftlog.moment."  # Only between brokers. See core/tiering/moment_steps.py.
 ITEMS_MAX: Final = 20  # In each list.
 CHARACTERS_MAX: Final = 1000  # In the URL, and in each error.
 
-# A broker logs one of these at a clean stop, and `raftlog down` looks for them.
+# A broker logs one of these at a clean stop. The `raftlog down` of earlier releases looks for them.
 LEFT_NOTHING: Final = "at this stop, nothing waits for the archive"
 LEFT_SOMETHING: Final = "at this stop, the archive may lack"
 
 # The kinds of problems. A reader treats an unknown one like OUTAGE.
 OUTAGE: Final = "outage"
+FULL: Final = "full"
 CLAIM: Final = "claim"
 REFUSED: Final = "refused"
 DAMAGE: Final = "damage"
@@ -69,8 +71,11 @@ class ArchiveReport(msgspec.Struct, frozen=True, kw_only=True):
     is_read_only: bool = False
     unarchived_ms: int = 0
     state_behind_ms: int = 0  # For how long changes of topics, configs, ACLs and users have waited.
+    moment_behind_ms: int = 0  # For how long changes have waited for a moment.
+    moment_holder: str = ""  # From the keeper: what holds that moment back.
     is_claimed: bool = True  # False before the store has confirmed the claim, and while it refuses it.
     is_age_known: bool = True  # Otherwise the two times are estimates, and a restore may lack more.
+    slowest: Late | None = None  # The partition that has waited longest, even if it is not late.
     late: tuple[Late, ...] = ()
     problems: tuple[Problem, ...] = ()
     strays: tuple[Stray, ...] = ()

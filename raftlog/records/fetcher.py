@@ -320,7 +320,7 @@ class Fetcher:
             is_done = key in self._ends and position.offset >= self._ends[key]
             self._move(key, None if is_done else position)
         elif position.is_new:
-            self._move(key, position._replace(is_new=False))
+            self._move(key, _answered(position, leader))
         if position.offset >= end_offset:
             self._failing_s.pop(key, None)
             self._stalls.end(key)
@@ -335,6 +335,16 @@ class Fetcher:
             reason = f"its header is damaged: it claims offset {position.unconfirmed.base_offset}, but is not there"
             raise unreadable(key, position.offset, reason, str(leader))
         self._move(key, position._replace(unconfirmed=None, refuted=position.unconfirmed, is_new=True))
+
+
+def _answered(position: Position, leader: Leader) -> Position:
+    """Return a new position after an answer without records.
+
+    One that was assigned without a leader epoch takes the leader's, so that a reader notices a truncation before its first record.
+    """
+    if position.epoch == NO_LEADER_EPOCH and position.is_committed:
+        position = position._replace(epoch=leader.epoch, is_committed=False, is_listed=True)
+    return position._replace(is_new=False)
 
 
 def _after(position: Position, order: Order) -> Position:

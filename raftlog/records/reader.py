@@ -35,6 +35,7 @@ POLL_S: Final = 0.2
 SILENCE_S_MAX: Final = 30.0  # Unless it follows, a reader gives up after this time without an answer. Long enough for a failover.
 MISSING_S_MAX: Final = 3.0  # Or after this time, if a topic is missing. A broker that starts may not know it for a moment.
 JOIN_S_MAX: Final = 330.0  # A rebalance waits for members that have crashed, up to their max.poll.interval.ms of 300 s.
+CUT_OFF: Final = "a restore or an unclean election has cut off the log"
 READ_UNCOMMITTED: Final = "read-uncommitted"
 READ_COMMITTED: Final = "read-committed"
 ISOLATIONS: Final = (READ_UNCOMMITTED, READ_COMMITTED)
@@ -73,6 +74,10 @@ class Events:
     def gap(self, problem: str) -> None:
         """Records were deleted before they were read. If this returns, the reader continues at the start of the partition."""
         raise ClientError(problem)
+
+    def cut_off(self, problem: str) -> None:
+        """The log has lost records that were read, and others may have their offsets. If this returns, the reader goes back to the first."""
+        self.gap(problem)
 
     def too_slow(self, problem: str) -> None:
         """A share group delivers records again that were handled, because that took too long. If this returns, the reader continues."""
@@ -296,6 +301,12 @@ class Reader:
             self._events.warn(f"{key}: the group's offset is not in the partition; continuing at {where}{more}")
             self._member.rewind(key)
             self._fetcher.seek(key, offset)
+        elif fetched.end is not None and fetched.doubted_end != EARLIEST:
+            self._events.cut_off(f"{key}: {CUT_OFF} at offset {fetched.end}")
+            self._fetcher.seek(key, fetched.end)
+        elif fetched.end is not None:
+            self._events.gap(f"{key}: {CUT_OFF} at offset {fetched.end} or earlier")
+            self._fetcher.seek(key, EARLIEST)
         else:
             self._events.gap(f"{key}: the next record was deleted before it could be read")
             self._fetcher.seek(key, EARLIEST)

@@ -1,25 +1,32 @@
-"""Downloads the copies of partitions into a folder. So each is checked before the archive is taken over, and is read from the store once."""
+"""Downloads a range of a log into a folder. So it is checked before the archive is taken over, and is read from the store once.
+
+Each offset comes from the first source that has it whole. Where none has, the log gets a hole, and continues after it.
+"""
 
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterator
-from dataclasses import dataclass
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from contextlib import aclosing
+from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import BinaryIO, Final, NamedTuple
 
+from raftlog.core.log.epochs import EpochCache
 from raftlog.core.log.producers import ProducerStates
-from raftlog.core.tiering.copies import Head
+from raftlog.core.tiering.objects import LOG
 from raftlog.core.tiering.segments import RemoteName
 from raftlog.environment import ObjectStore
-from raftlog.errors import CorruptMessage, ObjectDamaged, UnsupportedForMessageFormat
-from raftlog.ids import Offset
-from raftlog.protocol.batches import iterate_batches, verify
+from raftlog.errors import ObjectDamaged, ObjectMissing
+from raftlog.ids import NO_LEADER_EPOCH, LeaderEpoch, Offset
+from raftlog.protocol.batches import EPOCH_END, BatchHeader, parse_header, patch
 from raftlog.restore.segments import Lineage
-from raftlog.storage.archived_copies import read_batches
+from raftlog.restore.sources import Batch, Source, read_whole, salvage
+from raftlog.restore.transactions import abort_markers
 from raftlog.storage.markers import end_marker
 
-AGES_MAX: Final = 256  # The offsets of a copy are divided into this many ranges.
+AGES_MAX: Final = 256  # The offsets of a download are divided into this many ranges.
+OBJECT_BYTES_MAX: Final = 2**31  # Of a segment.
 
 _LENGTH: Final = struct.Struct(">I")
 
@@ -32,15 +39,30 @@ class Age(NamedTuple):
     newest_ms: int
 
 
-@dataclass(frozen=True, slots=True)
-class Download:
-    """The batches of a copy. Each iteration yields them from the first on, several at a time. `producers` are as of their end."""
+class Wanted(NamedTuple):
+    """A range of a log, and where it may be found. `spares` returns more sources, which are needed only after damage."""
 
-    head: Head
+    start_offset: Offset
+    end_offset: Offset
+    epochs: EpochCache
+    sources: Sequence[Source]  # The better ones come first.
+    spares: Callable[[], Awaitable[Sequence[Source]]]
+    after: Lineage | None  # The remote segments that lead up to the range.
+
+
+@dataclass(slots=True, kw_only=True)
+class Download:
+    """The batches of a range. Each iteration yields them from the first on, several at a time. `producers` are as of their end."""
+
     path: Path
     first_offset: Offset  # Where the local log must begin.
+    end_offset: Offset
     producers: ProducerStates
-    ages: list[Age]
+    ages: list[Age] = field(default_factory=list)
+    used: list[Source] = field(default_factory=list)
+    holes: list[range] = field(default_factory=list)  # The last one may begin at `end_offset`.
+    aborted_count: int = 0  # The transactions that were open at a hole.
+    problems: list[str] = field(default_factory=list)
 
     def __iter__(self) -> Iterator[bytes]:
         with self.path.open("rb") as file:
@@ -54,32 +76,157 @@ class Downloads:
         self._folder = folder
         self._done: dict[RemoteName, tuple[object, Download]] = {}
 
-    async def get(self, name: RemoteName, head: Head, *, after: Lineage | None, is_kept: bool) -> Download:
-        """Return the batches of a copy that follow some segments. Unless it `is_kept`, they are only checked. Raises StoreError, OSError."""
-        request = head.stamp, None if after is None else after.last.id
-        if name in self._done and self._done[name][0] == request:
-            return self._done[name][1]
-        self._done.pop(name, None)
-        path = self._folder / f"{name.topic_id.hex}-{name.partition}"
-        producers = ProducerStates() if after is None else after.producers()
-        first_offset = start_offset = head.start_offset if after is None else after.last.end_offset
-        ages, stride = dict[int, Age](), 1 + max(0, head.end_offset - start_offset) // AGES_MAX
-        with path.open("wb") as file:
-            async for part in read_batches(self._store, name, head):
-                batches = []
-                try:
-                    for header, batch in iterate_batches(part):
-                        if verify(batch).end_offset > start_offset:
-                            first_offset = min(first_offset, header.base_offset)
-                            batches.append(batch)
-                            number, time_ms = header.end_offset // stride, header.max_timestamp_ms
-                            _, oldest_ms, newest_ms = ages.get(number, (0, time_ms, time_ms))
-                            ages[number] = Age(header.end_offset, min(oldest_ms, time_ms), max(newest_ms, time_ms))
-                            if header.is_transactional:
-                                producers.update(header, base_offset=header.base_offset, now_ms=0, marker=end_marker(header, batch))
-                except (CorruptMessage, UnsupportedForMessageFormat) as error:
-                    raise ObjectDamaged(f"the copy of {name} has a damaged batch: {error}") from None
-                if is_kept and batches:
-                    file.writelines((_LENGTH.pack(sum(map(len, batches))), *batches))
-        self._done[name] = request, Download(head, path, first_offset, producers, list(ages.values()))
-        return self._done[name][1]
+    async def get(self, name: RemoteName, wanted: Wanted, *, is_kept: bool) -> Download:
+        """Return the batches of a range. Unless it `is_kept`, they are only checked. Raises StoreError, OSError."""
+        request = (wanted.start_offset, wanted.end_offset, tuple(wanted.sources))
+        former_request, download = self._done.pop(name, (None, None))
+        if download is None or download.problems or former_request != request:
+            path = self._folder / f"{name.topic_id.hex}-{name.partition}"
+            with path.open("wb") as file:
+                download = await _Downloader(self._store, wanted, path, file if is_kept else None).run()
+        self._done[name] = (request, download)
+        return download
+
+
+class _Downloader:
+    def __init__(self, store: ObjectStore, wanted: Wanted, path: Path, file: BinaryIO | None) -> None:
+        producers = ProducerStates() if wanted.after is None else wanted.after.producers()
+        self._result = Download(path=path, first_offset=wanted.start_offset, end_offset=wanted.start_offset, producers=producers)
+        self._store = store
+        self._wanted = wanted
+        self._file = file
+        self._offset = wanted.start_offset  # All before it is written, or is a hole.
+        self._ages: dict[int, Age] = {}
+        self._last_epoch = NO_LEADER_EPOCH if wanted.after is None else wanted.after.epochs.latest_epoch
+        self._ahead: list[tuple[int, Source]] = []  # Sources that begin later, each with its rank. The next one comes last.
+        self._begun: list[tuple[int, Source]] = []
+        self._source_count = 0
+        self._failed: set[Source] = set()
+        self._has_spares = False
+
+    async def run(self) -> Download:
+        self._add_sources(self._wanted.sources)
+        while self._offset < self._wanted.end_offset:
+            await self._advance()
+        self._result.ages = list(self._ages.values())
+        return self._result
+
+    def _add_sources(self, sources: Sequence[Source]) -> None:
+        self._ahead += enumerate(sources, self._source_count)
+        self._ahead.sort(key=lambda ranked: -ranked[1].start_offset)
+        self._source_count += len(sources)
+
+    def _holding(self) -> list[Source]:
+        """Return the sources that may have the next offset, the best first."""
+        while self._ahead and self._ahead[-1][1].start_offset <= self._offset:
+            self._begun.append(self._ahead.pop())
+        self._begun = [(rank, source) for rank, source in self._begun if source.end_offset > self._offset]
+        return [source for _, source in sorted(self._begun, key=lambda ranked: ranked[0])]
+
+    async def _advance(self) -> None:
+        holding = self._holding()
+        whole = [source for source in holding if source not in self._failed and source.size_bytes is not None]
+        if whole:
+            await self._read(whole[0])
+        elif not self._has_spares:
+            self._has_spares = True
+            self._add_sources(await self._wanted.spares())
+        elif holding:
+            self._begun = [(rank, source) for rank, source in self._begun if source != holding[0]]
+            await self._salvage(holding[0])
+        else:
+            next_offset = self._ahead[-1][1].start_offset if self._ahead else self._wanted.end_offset
+            self._skip_to(min(next_offset, self._wanted.end_offset))
+
+    async def _read(self, source: Source) -> None:
+        end_offset = min(source.end_offset, self._wanted.end_offset)
+        if source.key is not None and source.size_bytes is not None:
+            try:
+                async with aclosing(read_whole(self._store, source.key, source.size_bytes)) as parts:  # type: ignore[type-var]
+                    async for batches in parts:
+                        self._write(batch for batch in batches if self._offset < batch.header.end_offset <= end_offset)
+            except (ObjectMissing, ObjectDamaged) as error:
+                self._failed.add(source)
+                self._result.problems.append(str(error))
+                return
+        self._result.used.append(source)
+        self._reach(end_offset)
+
+    async def _salvage(self, source: Source) -> None:
+        """Take the whole batches of a damaged source. Damage at its end is left to the other sources."""
+        end_offset = min(source.end_offset, self._wanted.end_offset)
+        try:
+            content = bytes(await self._store.get(f"{source.key}{LOG}", start=0, end=source.size_bytes or OBJECT_BYTES_MAX))
+        except ObjectMissing:
+            return
+        is_after_damage, first_offset = False, self._offset
+        for batch in salvage(content, source.size_bytes):
+            if batch is None or not self._is_of_log(batch.header, source):
+                is_after_damage = True
+            elif batch.header.end_offset <= self._offset:
+                is_after_damage = False
+            elif batch.header.end_offset > end_offset:
+                break
+            else:
+                if is_after_damage:
+                    self._skip_to(batch.header.base_offset)
+                is_after_damage = False
+                self._write([batch])
+        if not is_after_damage and source.size_bytes is not None:
+            self._reach(end_offset)
+        if self._offset > first_offset:
+            self._result.used.append(source)
+
+    def _is_of_log(self, header: BatchHeader, source: Source) -> bool:
+        """No checksum covers the offset and the leader epoch of a batch, and a segment may be from another history."""
+        epochs = self._wanted.epochs
+        if header.end_offset <= source.start_offset:
+            return False
+        known = epochs.epoch_at(header.last_offset)
+        return known in (NO_LEADER_EPOCH, header.leader_epoch)
+
+    def _reach(self, offset: Offset) -> None:
+        """Note that the log has no more records below an offset."""
+        if offset > self._offset:
+            self._offset = self._result.end_offset = offset
+
+    def _skip_to(self, offset: Offset) -> None:
+        holes = self._result.holes
+        if offset > self._offset:
+            start_offset = holes.pop().start if holes and holes[-1].stop == self._offset else self._offset
+            holes.append(range(start_offset, offset))
+            self._offset = offset
+
+    def _write(self, batches: Iterable[Batch]) -> None:
+        result, contents = self._result, list[bytes | memoryview]()
+        for batch in batches:
+            if result.holes and result.holes[-1].stop == self._offset:
+                contents += self._abort_in(result.holes[-1], before=batch.header)
+            self._note(batch)
+            contents.append(batch.content)
+        if self._file is not None and contents:
+            self._file.writelines((_LENGTH.pack(sum(map(len, contents))), *contents))
+
+    def _abort_in(self, hole: range, *, before: BatchHeader) -> list[bytes]:
+        """Return markers for the transactions that are open at a hole. It may have had theirs, and a later commit must not count for them."""
+        markers = abort_markers(self._result.producers, now_ms=before.max_timestamp_ms, fences=False)
+        epoch: LeaderEpoch = max(self._last_epoch, 0)
+        numbered = []
+        for offset, marker in zip(range(hole.start, min(hole.stop, before.base_offset)), markers, strict=False):
+            content = patch(parse_header(marker).length, base_offset=offset, leader_epoch=epoch) + marker[EPOCH_END:]
+            self._note(Batch(parse_header(content), memoryview(content)))
+            numbered.append(content)
+        self._result.aborted_count += len(numbered)
+        return numbered
+
+    def _note(self, batch: Batch) -> None:
+        header, result, wanted = batch.header, self._result, self._wanted
+        result.first_offset = min(result.first_offset, header.base_offset)
+        self._reach(header.end_offset)
+        self._last_epoch = header.leader_epoch
+        number = header.end_offset // (1 + (wanted.end_offset - wanted.start_offset) // AGES_MAX)
+        time_ms = header.max_timestamp_ms
+        former = self._ages.get(number, Age(0, time_ms, time_ms))
+        self._ages[number] = Age(header.end_offset, min(former.oldest_ms, time_ms), max(former.newest_ms, time_ms))
+        if header.is_transactional:
+            result.producers.update(header, base_offset=header.base_offset, now_ms=0, marker=end_marker(header, batch.content))

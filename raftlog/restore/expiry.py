@@ -85,8 +85,8 @@ def _ages(partition: RestoredPartition) -> Iterator[Age]:
         for part in remote.parts_from(partition.start_offset, lineage.epochs, end_offset=lineage.last.end_offset):
             newest_ms = part.segment.max_timestamp_ms if part.segment.max_timestamp_ms >= 0 else part.segment.started_ms
             yield Age(part.end_offset, newest_ms, newest_ms)
-    if partition.copy is not None:
-        yield from partition.copy.ages
+    if partition.download is not None:
+        yield from partition.download.ages
 
 
 def keeping_all(topic: NewTopic, survey: Survey) -> NewTopic:

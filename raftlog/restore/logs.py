@@ -11,7 +11,7 @@ from raftlog.config.topic import TopicConfig
 from raftlog.core.tiering.catalog import SNAPSHOT_FILE, Catalog
 from raftlog.environment import Environment, SystemClock
 from raftlog.errors import StorageError
-from raftlog.ids import METADATA_TOPIC, REMOTE_METADATA_TOPIC, LeaderEpoch, NodeId, TopicName, TopicPartition
+from raftlog.ids import METADATA_TOPIC, NO_UUID, REMOTE_METADATA_TOPIC, LeaderEpoch, NodeId, TopicName, TopicPartition
 from raftlog.network.listener import OsNetwork
 from raftlog.protocol.batches import EPOCH_END, parse_header, patch
 from raftlog.restore.metadata import NewTopic
@@ -43,7 +43,8 @@ async def write_logs(
     """Return when all is on disk. Appended batches get `leader_epoch`. Raises StorageError, KafkaStorageError, OSError."""
     managers = {settings.node_id: LogManager(environment, settings) for settings in nodes}
     configs = {name: TopicConfig.resolve(nodes[0], topic.configs) for name, topic in topics.items()}
-    catalog = Catalog(topics[REMOTE_METADATA_TOPIC].topic_id)  # Its snapshot saves each broker reading that topic.
+    remote_metadata = topics.get(REMOTE_METADATA_TOPIC)
+    catalog = Catalog(NO_UUID if remote_metadata is None else remote_metadata.topic_id)  # Its snapshot saves each broker reading that topic.
 
     async def write(new: NewLog) -> None:
         name = TopicPartition(new.name.topic, new.name.partition)
@@ -70,7 +71,8 @@ async def write_logs(
         raise
     snapshot = at_once(catalog.to_snapshot())
     for settings in nodes:
-        environment.files.replace(f"{settings.log_dirs[0]}/{SNAPSHOT_FILE}", snapshot)
+        if remote_metadata is not None:
+            environment.files.replace(f"{settings.log_dirs[0]}/{SNAPSHOT_FILE}", snapshot)
         for path in settings.log_dirs:
             if not environment.files.exists(f"{path}/{checkpoints.CLEAN_SHUTDOWN}"):
                 raise StorageError(f"the logs in {path} could not be written to the disk")
@@ -79,18 +81,15 @@ async def write_logs(
 
 
 async def _fill(replicas: Sequence[Log], archived: RestoredPartition) -> None:
-    lineage, copy = archived.lineage, archived.copy
-    first_offset = archived.start_offset if copy is None else copy.first_offset
-    if lineage is not None:
-        first_offset = min(archived.start_offset, lineage.last.end_offset)
+    lineage, download = archived.lineage, archived.download
+    first_offset = archived.start_offset if download is None else min(archived.start_offset, download.first_offset)
     for log in replicas:
         if first_offset:
             log.truncate_fully_and_start_at(first_offset)
-        if lineage is not None and first_offset < lineage.last.end_offset:
-            if not await log.continue_at(lineage.last.end_offset, lineage.epochs.entries(), lineage.snapshot, is_wanted=lambda: True):
-                raise StorageError(f"{log.directory} could not be written, because another program has one of its files open")
-        elif lineage is not None:  # All its segments are below the start, but a transaction may still be open.
-            log.producers = lineage.producers()
+        if lineage is not None and not await log.continue_at(
+            lineage.last.end_offset, lineage.epochs.entries(), lineage.snapshot, is_wanted=lambda: True
+        ):
+            raise StorageError(f"{log.directory} could not be written, because another program has one of its files open")
     for batches in archived.batches:
         for log in replicas:
             log.append_as_follower(batches)
@@ -99,5 +98,5 @@ async def _fill(replicas: Sequence[Log], archived: RestoredPartition) -> None:
             log.log_end_offset = archived.end_offset
             log.roll()
         log.advance_log_start(archived.start_offset)
-    if copy is not None:
-        copy.path.unlink()
+    if download is not None:
+        download.path.unlink()

@@ -1,37 +1,53 @@
-"""Decides what one restored partition has: its segments, its copy, or the segments and then the rest of the copy."""
+"""Decides what one restored partition has.
+
+It begins where it began at the moment, and has all records of the moment. Later records follow, if they are wanted. Remote segments stay
+in the archive as long as they follow each other whole. All other records are downloaded, from any object that has them.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
-from typing import Final, Literal, NamedTuple
+from itertools import pairwise
+from typing import Literal, NamedTuple
 
 from raftlog.core.controller.recovery import EPOCHS_SKIPPED
 from raftlog.core.log.epochs import EpochCache
 from raftlog.core.log.producers import ProducerStates
-from raftlog.core.tiering.copies import Head, Listing, Stamp
+from raftlog.core.tiering.copies import Head, Listing
+from raftlog.core.tiering.moments import Cut, MomentId
 from raftlog.core.tiering.objects import key_of
 from raftlog.core.tiering.progress import Position
-from raftlog.core.tiering.segments import RemoteName
+from raftlog.core.tiering.segments import RemoteName, RemoteSegment
 from raftlog.core.tiering.takes import Take
 from raftlog.environment import ObjectStore
-from raftlog.errors import ObjectDamaged, ObjectMissing
 from raftlog.ids import NO_LEADER_EPOCH, LeaderEpoch, Offset
-from raftlog.restore.downloads import Download, Downloads
-from raftlog.restore.segments import Described, Lineage, Segments, rank
+from raftlog.restore.downloads import Download, Downloads, Wanted
+from raftlog.restore.heads import Heads, sources_of
+from raftlog.restore.histories import History, joined, overlaid
+from raftlog.restore.segments import Described, Lineage, Segments
+from raftlog.restore.sources import Source
 from raftlog.restore.transactions import ArchivedEnd
-from raftlog.storage.archived_copies import list_copy, read_head
-
-ATTEMPTS_MAX: Final = 3  # A running cluster may replace a copy while it is read.
+from raftlog.text.display import counted
 
 
 class Kind(NamedTuple):
-    """How a topic was archived, by its configs. `is_kept` is False if its copies are only checked."""
+    """How a topic is restored."""
 
-    is_tiered: bool
-    is_compacted: bool
+    is_tiered: bool  # In the new cluster.
     is_excluded: bool
-    is_kept: bool
+    is_kept: bool  # False if its downloads are only checked.
+    tombstones_ms: int | None = None  # `delete.retention.ms`, if it is compacted.
+
+
+class Goal(NamedTuple):
+    """What is known of a partition. Without a cut, it is restored as the archive last had it."""
+
+    moment: MomentId | None = None
+    cut: Cut | None = None
+    keeps_later: bool = True
+    position: Position | None = None
+    take: Take | None = None
 
 
 @dataclass(slots=True)
@@ -42,25 +58,31 @@ class RestoredPartition:
     segments: Segments
     position: Position | None
     is_excluded: bool = False
+    moment_end: Offset | None = None  # Where it ended at the moment.
     lineage: Lineage | None = None
-    copy: Download | None = None
+    download: Download | None = None
+    head: Head | None = None  # The newest one that is used.
+    handed_over: list[Described] = field(default_factory=list)  # The segments that the new cluster knows, and deletes in time.
     start_offset: Offset = 0
     end_offset: Offset = 0
+    complete_ms: int = 0  # It has all that was committed at this time. 0: unknown.
     epoch_max: LeaderEpoch = NO_LEADER_EPOCH  # The highest one that the archive shows, also in records that are left out.
     losses: list[str] = field(default_factory=list)  # Why it lacks records that were archived.
     notices: list[str] = field(default_factory=list)
 
     @property
     def batches(self) -> Iterable[bytes]:
-        return () if self.copy is None else self.copy
+        return () if self.download is None else self.download
 
     @property
     def source(self) -> Literal["excluded", "tiered", "copy", "tiered and copy", "empty"]:
         if self.is_excluded:
             return "excluded"
-        if self.lineage is None:
-            return "empty" if self.copy is None else "copy"
-        return "tiered" if self.copy is None else "tiered and copy"
+        used = [] if self.download is None else self.download.used
+        has_pieces = any(source.is_piece for source in used)
+        if self.lineage is not None or not all(source.is_piece for source in used):
+            return "tiered and copy" if has_pieces else "tiered"
+        return "copy" if has_pieces else "empty"
 
     @property
     def lost_count(self) -> int | None:
@@ -68,158 +90,216 @@ class RestoredPartition:
         return None if self.position is None or self.is_excluded else max(0, self.position.high_watermark - self.end_offset)
 
     @property
-    def complete_ms(self) -> int:
-        """It has all that was committed at this time. 0: unknown."""
-        position = self.position
-        reported_ms = position.complete_ms if position is not None and position.archived_end <= self.end_offset else 0
-        return max(reported_ms, 0 if self.copy is None else self.copy.head.complete_ms)
-
-    @property
-    def handed_over(self) -> list[Described]:
-        """The segments that the new cluster knows, and deletes in time. Those below the start may lie before a gap, and be all that is left."""
-        return [each for each in self.segments.whole if self.lineage is not None and each.segment.end_offset > self.start_offset]
-
-    @property
     def unused_keys(self) -> list[str]:
-        """The keys of all other segments, without their suffixes."""
+        """The keys of the segments that are not handed over, without their suffixes."""
         return sorted(self.segments.keys - {key_of(self.name, each.segment) for each in self.handed_over})
 
     def archived_end(self) -> ArchivedEnd:
-        if self.copy is not None:
-            return ArchivedEnd(self.copy.producers, self.complete_ms, self.copy.head.cut_ms)
-        if self.lineage is not None:
-            return ArchivedEnd(self.lineage.producers(), self.complete_ms, self.lineage.last.started_ms)
-        return ArchivedEnd(ProducerStates(), self.complete_ms, 0)
+        uploads_ms = [each.segment.started_ms for each in self.segments.whole if each.segment.start_offset < self.end_offset]
+        cut_ms = max([*uploads_ms, 0 if self.head is None else self.head.cut_ms])
+        if self.download is not None:
+            return ArchivedEnd(self.download.producers, self.complete_ms, cut_ms)
+        producers = ProducerStates() if self.lineage is None else self.lineage.producers()
+        return ArchivedEnd(producers, self.complete_ms, cut_ms)
 
     def empty_at(self, offset: Offset) -> None:
-        self.lineage = self.copy = None
+        self.lineage = self.download = None
         self.start_offset = self.end_offset = offset
 
 
-async def choose(
-    store: ObjectStore, downloads: Downloads, segments: Segments, listing: Listing, position: Position | None, kind: Kind, take: Take | None
-) -> RestoredPartition:
-    """Return a partition whose copy is downloaded. A damaged copy gives way to an older one, and is named in `losses`. Raises StoreError."""
-    name, problems, missing_count = segments.name, list[str](), 0
-    before: Stamp | None = None
-    while True:
-        found, head = RestoredPartition(name, segments, position, kind.is_excluded), None
-        try:
-            head = await read_head(store, name, listing, notice=problems.append, before=before)
-            if head is not None and take is not None and head.stamp.generation < take.generation:
-                problems.append("its copy is from before archive.claim=take, and may have the records of the other cluster")
-                head = None if kind.is_tiered else head
-            if _take(found, head, kind) and head is not None:
-                found.copy = await downloads.get(name, head, after=found.lineage, is_kept=kind.is_kept)
-        except (ObjectMissing, ObjectDamaged) as error:
-            if isinstance(error, ObjectMissing) and (missing_count := missing_count + 1) < ATTEMPTS_MAX:
-                listing = await list_copy(store, name)
-            else:
-                problems.append(str(error))
-                before, listing = (before, {}) if head is None else (head.stamp, listing)
-            continue
-        if found.losses and (reason := _why_nothing_is_lost(found, kind)):
-            found.notices += [*(each.problem for each in segments.damaged if each.problem in found.losses), f"it lacks some segments, {reason}"]
-            found.losses = []
-        elif found.losses and _is_end_unknown(segments) and position is not None and position.leader_epoch >= EPOCHS_SKIPPED:
-            found.losses.append("if an earlier restore has accepted the loss of a segment whose manifest can't be used, delete that manifest")
-        is_needed = not kind.is_excluded and not (kind.is_tiered and position is not None and position.archived_end <= found.end_offset)
-        (found.losses if is_needed else found.notices).extend(dict.fromkeys(problems))
-        _apply_position(found, NO_LEADER_EPOCH if head is None else head.stamp.leader_epoch)
-        found.epoch_max = max(segments.epoch_max, *(stamp.leader_epoch for stamp, _ in listing), position.leader_epoch if position else -1)
+async def choose(store: ObjectStore, downloads: Downloads, segments: Segments, listing: Listing, kind: Kind, goal: Goal) -> RestoredPartition:
+    """Return a partition whose local records are downloaded. Raises StoreError."""
+    return await _Chooser(store, downloads, segments, listing, kind, goal).run()
+
+
+class _Chooser:
+    def __init__(self, store: ObjectStore, downloads: Downloads, segments: Segments, listing: Listing, kind: Kind, goal: Goal) -> None:
+        self._found = RestoredPartition(segments.name, segments, goal.position, kind.is_excluded)
+        self._problems: list[str] = []  # About objects. They count as losses only if records are lost.
+        self._heads = Heads(store, segments.name, listing, notice=self._problems.append)
+        self._downloads = downloads
+        self._segments = segments
+        self._listing = listing
+        self._kind = kind
+        self._goal = goal
+        self._is_shadowed = False  # A later history lacks records of the moment.
+        self._deleted_end: Offset = 0  # The former cluster has deleted the records below it, perhaps after the moment.
+
+    async def run(self) -> RestoredPartition:
+        found, position = self._found, self._goal.position
+        stamp_epochs = (stamp.leader_epoch for stamp, _ in self._listing)
+        found.epoch_max = max(self._segments.epoch_max, *stamp_epochs, NO_LEADER_EPOCH if position is None else position.leader_epoch)
+        heads = await self._read_heads()
+        history = await self._choose_history(heads)
+        found.epoch_max = max(found.epoch_max, history.last_epoch)
+        if position is not None and position.leader_epoch // EPOCHS_SKIPPED < history.last_epoch // EPOCHS_SKIPPED:
+            found.position = None  # It is from before an earlier restore, which has given the same offsets to other records.
+        if found.is_excluded:
+            self._leave_empty(history)
+            return found
+        self._set_range(history, heads)
+        await self._fill(history.epochs(), heads)
+        found.head = heads[-1] if heads else None
+        found.complete_ms = self._complete_ms()
+        self._problems += self._segments.problems_from(found.start_offset if not found.losses else 0)
+        (found.losses if found.losses else found.notices).extend(dict.fromkeys(self._problems))
         return found
 
+    def _leave_empty(self, history: History) -> None:
+        position, cut = self._found.position, self._goal.cut
+        ends = (history.end_offset, 0 if position is None else position.high_watermark, 0 if cut is None else cut.end_offset)
+        self._found.empty_at(max(ends))
 
-def _take(found: RestoredPartition, head: Head | None, kind: Kind) -> bool:
-    """Set the offsets and the segments. Return True if the copy is needed."""
-    segments = found.segments
-    if kind.is_excluded:
-        found.empty_at(0 if head is None else head.end_offset)
-        return False
-    lineage = None
-    if kind.is_tiered or (not kind.is_compacted and (head is None or _is_ahead(segments.lineage, head))):  # Then tiering was just switched.
-        lineage = segments.lineage
-        found.losses += segments.losses
-        found.notices += segments.notices
-    elif (unused := segments.lineage) is not None and unused.start_offset < unused.last.end_offset and (head is None or _is_ahead(unused, head)):
-        found.losses.append(f"only its segments reach offset {unused.last.end_offset - 1}, and a compacted topic can't have segments")
-    if lineage is not None and segments.losses and head is not None and not _is_ahead(lineage, head):
-        lineage = None if max(head.start_offset, _known_start(found)) < lineage.start_offset else lineage  # The copy reaches across a gap.
-    if lineage is not None:
-        found.lineage, found.start_offset, found.end_offset = lineage, lineage.start_offset, lineage.last.end_offset
-    if head is None:
-        return False
-    if lineage is not None:
-        epochs, last = _epochs_of(head), (lineage.epochs.latest_epoch, found.end_offset)
-        if (epochs.latest_epoch, head.end_offset) <= last:
-            if not kind.is_tiered:  # The records that only the segments had were deleted with that switch.
-                found.start_offset = max(found.start_offset, head.start_offset)
-            return False
-        if head.start_offset <= found.end_offset <= head.end_offset and epochs.epoch_at(found.end_offset - 1) in (NO_LEADER_EPOCH, last[0]):
-            found.end_offset = head.end_offset
-            return True
-        if max(found.start_offset, 0 if found.position is None else found.position.start_offset) < head.start_offset:
-            found.losses.append(f"its segments do not lead up to its copy, so the log would begin at {head.start_offset}")
-    found.lineage, found.start_offset, found.end_offset = None, head.start_offset, head.end_offset
-    return True
+    # --- Which log ---
+
+    async def _read_heads(self) -> list[Head]:
+        """Return the heads that are used, the oldest first: that of the moment and the later ones, or else the newest."""
+        goal, stamps = self._goal, self._heads.stamps
+        if goal.cut is None or goal.moment is None:
+            stamps = stamps[-1:]
+        else:
+            cut, generation = goal.cut, goal.moment.generation
+            later = [stamp for stamp in stamps if stamp.generation >= generation and (cut.head is None or stamp > cut.head)]
+            has_records = cut.is_copied and cut.start_offset < cut.end_offset
+            stamps = [cut.head] if has_records and cut.head is not None else []
+            stamps += later if goal.keeps_later else []
+        heads = [head for stamp in stamps if (head := await self._heads.get(stamp)) is not None]
+        known_end = max([0 if goal.cut is None else goal.cut.end_offset, *(head.end_offset for head in heads)])
+        if goal.keeps_later and goal.position is not None and goal.position.archived_end > max(known_end, self._segments.end_offset):
+            rebuilt = await self._heads.after_last()
+            heads += [] if rebuilt is None else [rebuilt]
+        if goal.cut is None and heads and goal.take is not None and heads[-1].stamp.generation < goal.take.generation:
+            if self._segments.whole:
+                return []
+            self._found.losses.append("its copy is from before archive.claim=take, and may have the records of the other cluster")
+        return heads
+
+    async def _choose_history(self, heads: Sequence[Head]) -> History:
+        cut, moment = self._goal.cut, self._goal.moment
+        base = History((), 0) if cut is None else History(cut.epochs, cut.end_offset)
+        if not self._goal.keeps_later:
+            return base
+        generation = 0 if cut is None or moment is None else moment.generation
+        candidates = [History(head.epochs, head.end_offset) for head in heads]
+        if (of_segments := await self._segments.newest_history(generation=generation, base=base)) is not None:
+            candidates.append(of_segments)
+        fitting = [each for each in candidates if each.continues(base)]
+        later = max(fitting, key=lambda each: each.rank, default=base)
+        self._deleted_end = later.start_offset if later is not base else 0
+        ranges = [History(segment.epochs, segment.end_offset) for segment in self._segments.described(generation=generation)]
+        for last in sorted(self._segments.damaged_ranges(generation=generation), key=lambda each: each.rank):
+            if last.rank > later.rank and last.continues(base):
+                later = overlaid(later, last)
+        others = (each for each in (*candidates, *ranges) if not each.continues(base))
+        self._is_shadowed = bool(base.entries) and any(each.last_epoch > later.last_epoch for each in others)
+        return joined(base, later, [each.entries for each in (*candidates, *ranges)])
+
+    def _set_range(self, history: History, heads: Sequence[Head]) -> None:
+        found, cut, position = self._found, self._goal.cut, self._found.position
+        if cut is None and heads and not (self._kind.is_tiered and self._segments.whole):
+            self._deleted_end = max(self._deleted_end, heads[-1].start_offset)
+        elif cut is None:  # A copy has only the records that were on the disk.
+            self._deleted_end = min(self._deleted_end, self._segments.known_start)
+        found.end_offset = history.end_offset
+        if position is not None:
+            self._deleted_end = max(self._deleted_end, position.start_offset)
+            if self._goal.keeps_later and position.leader_epoch >= history.last_epoch and not self._is_shadowed:
+                found.end_offset = max(found.end_offset, position.archived_end)
+        found.start_offset = self._deleted_end if cut is None else cut.start_offset
+        found.end_offset = max(found.end_offset, found.start_offset)
+        found.moment_end = None if cut is None else cut.end_offset
+        if self._is_shadowed:
+            found.notices.append("after the moment, a leader has lost records of it. They are restored, and that leader's later records are left out")
+        elif cut is None and (others := self._segments.disagreeing(history.epochs(), found.start_offset)):
+            offsets = f"{others.start} to {others.stop - 1}"
+            found.notices.append(f"the archive also has other records at the offsets {offsets}, which a later leader did not have. They are left out")
+
+    # --- Its records ---
+
+    async def _fill(self, epochs: EpochCache, heads: Sequence[Head]) -> None:
+        found, kind, segments = self._found, self._kind, self._segments
+        await segments.verify(start_offset=found.start_offset, end_offset=found.end_offset)
+        heads = _without_outdated(heads, kind.tombstones_ms)
+        sources = [source for head in heads for source in sources_of(found.name, head, epochs)]
+        sources += segments.sources(epochs, end_offset=found.end_offset)
+        holes = []
+        if kind.is_tiered:
+            if self._missing_start(sources):
+                sources += await self._spares(heads, epochs)
+            if hole := self._missing_start(sources):  # Then the segments after it need no download.
+                holes.append(hole)
+                found.start_offset = hole.stop
+            found.lineage = await segments.lineage(epochs, start_offset=found.start_offset, end_offset=found.end_offset)
+        local_offset = found.start_offset if found.lineage is None else found.lineage.last.end_offset
+        if local_offset < found.end_offset:
+            needed = [source for source in sources if source.end_offset > local_offset]
+            wanted = Wanted(local_offset, found.end_offset, epochs, needed, lambda: self._spares(heads, epochs), found.lineage)
+            download = found.download = await self._downloads.get(found.name, wanted, is_kept=kind.is_kept)
+            self._problems += download.problems
+            holes += download.holes
+            self._fit_to(download)
+            if kind.tombstones_ms is not None and not set(needed).issuperset(download.used):
+                found.losses.append("some of its records come from an older copy, so keys that were deleted since then may be back")
+        found.losses += self._losses(holes)
+        found.losses += segments.unknown_ends(found.end_offset) if self._goal.keeps_later else []
+        if kind.is_tiered:
+            found.handed_over = [each for each in segments.whole if self._is_handed_over(each.segment, local_offset)]
+
+    def _missing_start(self, sources: Sequence[Source]) -> range:
+        """Return the offsets before the first source."""
+        found = self._found
+        starts = [source.start_offset for source in sources if source.end_offset > found.start_offset]
+        return range(found.start_offset, min((start for start in starts if start < found.end_offset), default=found.start_offset))
+
+    async def _spares(self, heads: Sequence[Head], epochs: EpochCache) -> list[Source]:
+        """Return the pieces of the other heads. They may have been merged since, or replaced by segments."""
+        take = self._goal.take
+        older = await self._heads.before(heads[0].stamp if heads else None)
+        own = (head for head in older if take is None or head.stamp.generation >= take.generation)
+        return list(dict.fromkeys(source for head in own for source in sources_of(self._found.name, head, epochs)))
+
+    def _fit_to(self, download: Download) -> None:
+        """Let the log begin after a hole at its start, and end before one at its end."""
+        found = self._found
+        found.end_offset = download.end_offset
+        if found.lineage is None and download.holes and download.holes[0].start == found.start_offset < found.end_offset:
+            found.start_offset = download.holes[0].stop
+        if not download.ages and not download.used:
+            found.download = None
+            found.end_offset = found.start_offset if found.lineage is None else found.lineage.last.end_offset
+
+    def _losses(self, holes: Iterable[range]) -> Iterator[str]:
+        found = self._found
+        for hole in holes:
+            is_later = found.moment_end is not None and hole.start >= found.moment_end
+            start_offset = max(hole.start, self._deleted_end) if is_later else hole.start  # Others were deleted before their upload.
+            if start_offset < hole.stop:
+                yield f"the archive lacks the offsets {start_offset} to {hole.stop - 1}"
+        if found.download is not None and found.download.aborted_count:
+            found.notices.append(f"{counted(found.download.aborted_count, 'transaction')} reached into a gap, and are aborted there")
+
+    def _is_handed_over(self, segment: RemoteSegment, local_offset: Offset) -> bool:
+        """Segments after a hole count, too, unless the downloaded records have other markers than they have."""
+        download = self._found.download
+        is_same = download is None or not download.aborted_count
+        return segment.end_offset <= (self._found.end_offset if is_same else local_offset)
+
+    def _complete_ms(self) -> int:
+        found, moment = self._found, self._goal.moment
+        times_ms = [0]
+        if moment is not None and found.moment_end is not None and found.moment_end <= found.end_offset:
+            times_ms.append(moment.time_ms)
+        if found.position is not None and found.position.archived_end <= found.end_offset and self._goal.keeps_later:
+            times_ms.append(found.position.complete_ms)
+        if found.head is not None and found.head.end_offset <= found.end_offset and self._goal.keeps_later:
+            times_ms.append(found.head.complete_ms)
+        return max(times_ms)
 
 
-def _known_start(found: RestoredPartition) -> Offset:
-    lineage = found.segments.lineage
-    return max(0 if found.position is None else found.position.start_offset, 0 if lineage is None else lineage.epochs.entries()[0][1])
-
-
-def _is_end_unknown(segments: Segments) -> bool:
-    """Return True if the last segment may be one without a readable manifest. Nothing tells its end or its age: it may be newer than any report."""
-    last_start = 0 if segments.lineage is None else segments.lineage.last.start_offset
-    return any(each.segment is None and each.start_offset >= last_start for each in segments.damaged)
-
-
-def _why_nothing_is_lost(found: RestoredPartition, kind: Kind) -> str | None:
-    """Return why a partition needs none of the segments that are missing, damaged or left out, or None."""
-    position, lineage, damaged = found.position, found.segments.lineage, found.segments.damaged
-    if found.start_offset > _known_start(found) or _is_end_unknown(found.segments):
-        return None
-    if found.copy is not None and not _is_ahead(lineage, found.copy.head):
-        end = _epochs_of(found.copy.head).latest_epoch, found.end_offset
-        if all(each.start_offset < found.end_offset if each.segment is None else rank(each.segment) <= end for each in damaged):
-            return "but its copy has all records"
-    epochs = [0, *(rank(each.segment)[0] for each in damaged if each.segment is not None)]
-    if lineage is not None:
-        epochs.append(lineage.epochs.latest_epoch)
-    if position is None or position.leader_epoch // EPOCHS_SKIPPED <= max(epochs) // EPOCHS_SKIPPED:
-        return None
-    needed_end = position.archived_end if kind.is_tiered else position.high_watermark
-    return "which an earlier restore has left out" if needed_end <= max(found.end_offset, position.start_offset) else None
-
-
-def _epochs_of(head: Head) -> EpochCache:
-    epochs = EpochCache()
-    for entry in head.epochs:
-        epochs.assign(*entry)
-    return epochs
-
-
-def _is_ahead(lineage: Lineage | None, head: Head) -> bool:
-    """Return True if the segments have records that the copy has not reached."""
-    if lineage is None or lineage.last.end_offset <= head.start_offset:
-        return False
-    return (lineage.epochs.latest_epoch, lineage.last.end_offset) > (_epochs_of(head).latest_epoch, head.end_offset)
-
-
-def _apply_position(found: RestoredPartition, copy_epoch: LeaderEpoch) -> None:
-    """Hide the records that were deleted, and notice those that have left the archive."""
-    epoch = max(copy_epoch, NO_LEADER_EPOCH if found.lineage is None else found.lineage.epochs.latest_epoch)
-    if found.position is not None and found.position.leader_epoch // EPOCHS_SKIPPED < epoch // EPOCHS_SKIPPED:
-        found.position = None  # It is from before an earlier restore, which has given the same offsets to other records.
-    position = found.position
-    if position is None:
-        return
-    if found.is_excluded:
-        found.empty_at(max(found.end_offset, position.high_watermark))
-        return
-    if position.leader_epoch >= epoch and position.archived_end > max(found.end_offset, position.start_offset):
-        found.losses.append(f"it was archived up to offset {position.archived_end - 1}, but its objects end before offset {found.end_offset}")
-    found.start_offset = max(found.start_offset, position.start_offset)
-    if found.start_offset > found.end_offset:
-        found.empty_at(found.start_offset)
+def _without_outdated(heads: Sequence[Head], tombstones_ms: int | None) -> Sequence[Head]:
+    """Drop the heads before an upload that may lack tombstones for their records. Otherwise deleted keys would come back."""
+    first = 0
+    for place, (before, head) in enumerate(pairwise(heads), 1):
+        if tombstones_ms is not None and head.renewed_ms != before.renewed_ms and head.cut_ms - before.cut_ms >= tombstones_ms:
+            first = place
+    return heads[first:]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import islice
 from typing import Final, NamedTuple
@@ -10,17 +10,16 @@ from typing import Final, NamedTuple
 from raftlog.core.tiering import records
 from raftlog.core.tiering.segments import RemoteName, SegmentState
 from raftlog.errors import CorruptMessage, InvalidRecord, ObjectDamaged
-from raftlog.ids import GROUP_METADATA_TOPIC, INTERNAL_TOPICS, NO_NODE, SHARE_STATE_TOPIC, TRANSACTION_STATE_TOPIC, Offset, TopicName, TopicPartition
+from raftlog.ids import GROUP_METADATA_TOPIC, INTERNAL_TOPICS, NO_NODE, SHARE_STATE_TOPIC, TRANSACTION_STATE_TOPIC, Offset, TopicPartition
 from raftlog.protocol.batches import Record, encode_batch
-from raftlog.restore.groups import RestoredGroups, restore_groups
+from raftlog.restore.groups import GroupLog, RestoredGroups, restore_groups
 from raftlog.restore.metadata import NewTopic
 from raftlog.restore.partitions import RestoredPartition
 from raftlog.restore.schemas import RestoredSchemas, restore_schemas
 from raftlog.restore.survey import Survey
-from raftlog.restore.transactions import SKEW_MS_MAX, CoordinatorCopy, LastTransactions, TornTransactions, abort_markers
+from raftlog.restore.transactions import ArchivedEnd, CoordinatorCopy, LastTransactions, TornTransactions, abort_markers, producers_of
 
 RECORDS_PER_BATCH: Final = 500
-TOMBSTONES_MS_MAX: Final = 30_000  # After the deletion of a topic, coordinators are taken to have removed its offsets within this time.
 
 
 class NewLog(NamedTuple):
@@ -39,7 +38,7 @@ class Plan:
     torn: list[TornTransactions]
 
 
-def make_plan(survey: Survey, remote_metadata: NewTopic, *, generation: int, now_ms: int) -> Plan:
+def make_plan(survey: Survey, remote_metadata: NewTopic | None, *, generation: int, now_ms: int) -> Plan:
     """`generation` is that of the new cluster. Raises ObjectDamaged if the records of an internal topic make no sense."""
     try:
         return _make_plan(survey, remote_metadata, generation=generation, now_ms=now_ms)
@@ -47,18 +46,14 @@ def make_plan(survey: Survey, remote_metadata: NewTopic, *, generation: int, now
         raise ObjectDamaged(f"the archived records of groups, transactions or schemas can't be read: {error}") from None
 
 
-def _make_plan(survey: Survey, remote_metadata: NewTopic, *, generation: int, now_ms: int) -> Plan:
+def _make_plan(survey: Survey, remote_metadata: NewTopic | None, *, generation: int, now_ms: int) -> Plan:
     offsets, states = survey.partitions.get(GROUP_METADATA_TOPIC, []), survey.partitions.get(SHARE_STATE_TOPIC, [])
     own = [each for each in survey.all() if each.name.topic not in INTERNAL_TOPICS]
-    ends = {_short(each.name): each.archived_end() for each in (*own, *offsets) if not each.is_excluded}
-    coordinators = (CoordinatorCopy(each.batches, each.complete_ms) for each in survey.partitions.get(TRANSACTION_STATE_TOPIC, ()))
-    current = {name: end for name, end in ends.items() if name.topic not in survey.chosen.undeleted}  # A coordinator may mean a later topic.
-    last = LastTransactions(coordinators, current)
+    ends = {_short(each.name): each.archived_end() for each in own if not each.is_excluded}
 
     def groups_now() -> RestoredGroups:
         read = {each.name: range(each.start_offset, each.end_offset) for each in own if each.name.topic not in survey.chosen.undeleted}
-        copies = [each.batches for each in offsets], [each.batches for each in states if offsets]
-        return restore_groups(*copies, read, last.rewinds(), deleted_ms=_recent_deletions(survey, offsets), now_ms=now_ms)
+        return restore_groups(_group_logs(offsets), _group_logs(states if offsets else []), read, now_ms=now_ms)
 
     groups = groups_now()
     if _continue_after_groups(own, groups):
@@ -66,34 +61,48 @@ def _make_plan(survey: Survey, remote_metadata: NewTopic, *, generation: int, no
     logs, schemas = [], []
     for each in own:
         appended = [] if each.is_excluded or each.source == "empty" else abort_markers(ends[_short(each.name)].producers, now_ms=now_ms)
-        if each.name.topic in survey.schemas and each.name.partition == 0 and each.lineage is None:
-            generations = generation - (1 if each.copy is None else each.copy.head.stamp.generation)
+        if each.name.topic in survey.schemas and each.name.partition == 0:
+            generations = generation - (1 if each.head is None else each.head.stamp.generation)
             schemas.append(restore_schemas(each.batches, generations=max(1, generations), now_ms=now_ms))
             appended.append(schemas[-1].gap)
         logs.append(NewLog(each.name, each, appended))
     fresh = {GROUP_METADATA_TOPIC: dict(enumerate(groups.offsets)), SHARE_STATE_TOPIC: dict(enumerate(groups.share_states))}
     internal = (each.name for each in survey.all() if each.name.topic in INTERNAL_TOPICS)
     logs += (NewLog(name, None, fresh.get(name.topic, {}).get(name.partition, ())) for name in internal)
-    count = len(remote_metadata.factors)
+    if remote_metadata is not None:
+        logs += _remote_metadata_logs(remote_metadata, own, now_ms=now_ms)
+    return Plan(logs, groups, schemas, _torn(survey, ends))
+
+
+def _remote_metadata_logs(topic: NewTopic, partitions: Sequence[RestoredPartition], *, now_ms: int) -> Iterator[NewLog]:
+    count = len(topic.factors)
     for index in range(count):
-        described = [each for each in own if records.metadata_partition(each.name, count) == index]
-        logs.append(NewLog(RemoteName(remote_metadata.name, remote_metadata.topic_id, index), None, _remote_batches(described, now_ms=now_ms)))
-    return Plan(logs, groups, schemas, last.torn(groups.rewinds))
+        described = [each for each in partitions if records.metadata_partition(each.name, count) == index]
+        yield NewLog(RemoteName(topic.name, topic.topic_id, index), None, _remote_batches(described, now_ms=now_ms))
 
 
 def _short(name: RemoteName) -> TopicPartition:
     return TopicPartition(name.topic, name.partition)
 
 
-def _recent_deletions(survey: Survey, offsets: Sequence[RestoredPartition]) -> dict[tuple[TopicName, int], int]:
-    """Return the deletions whose tombstones a copy of `__consumer_offsets` may lack. Its offsets know a topic only by its name."""
-    restored_ids = {topic.topic_id for topic in survey.chosen.topics.values()}
-    return {
-        (note.topic.name, each.name.partition): note.head.written_ms + SKEW_MS_MAX
-        for note in reversed(survey.deleted)
-        for each in offsets
-        if note.topic.topic_id not in restored_ids and each.complete_ms <= note.head.written_ms + TOMBSTONES_MS_MAX
-    }
+def _group_logs(partitions: Sequence[RestoredPartition]) -> list[GroupLog]:
+    return [GroupLog(each.batches, each.moment_end) for each in partitions]
+
+
+def _torn(survey: Survey, ends: Mapping[TopicPartition, ArchivedEnd]) -> list[TornTransactions]:
+    """Return the transactions that only some partitions have. At a moment there are none."""
+    if not survey.keeps_later:
+        return []
+    current = {name: end for name, end in ends.items() if name.topic not in survey.chosen.undeleted}  # A coordinator may mean a later topic.
+    for each in survey.partitions.get(GROUP_METADATA_TOPIC, ()):
+        end = each.archived_end()
+        if survey.moment is not None and each.moment_end is not None and each.moment_end < each.end_offset:
+            at_moment = GroupLog(each.batches, each.moment_end).at_moment
+            end = ArchivedEnd(producers_of(at_moment), survey.moment.time_ms, end.cut_ms)
+        if not each.is_excluded:
+            current[_short(each.name)] = end
+    coordinators = (CoordinatorCopy(each.batches, each.complete_ms) for each in survey.partitions.get(TRANSACTION_STATE_TOPIC, ()))
+    return LastTransactions(coordinators, current).torn()
 
 
 def _continue_after_groups(partitions: Sequence[RestoredPartition], groups: RestoredGroups) -> bool:
@@ -115,6 +124,7 @@ def _remote_batches(partitions: Iterable[RestoredPartition], *, now_ms: int) -> 
 
 
 def _remote_records(partition: RestoredPartition, *, now_ms: int) -> Iterator[records.RemoteRecord]:
-    for segment, _, has_aborted in sorted(partition.handed_over, key=lambda each: each.segment.start_offset):
-        yield records.added(partition.name, segment, broker_id=NO_NODE, has_aborted=has_aborted)
+    for described in sorted(partition.handed_over, key=lambda each: each.segment.start_offset):
+        segment = described.segment
+        yield records.added(partition.name, segment, broker_id=NO_NODE, has_aborted=described.has_aborted)
         yield records.updated(partition.name, segment, SegmentState.COPY_FINISHED, broker_id=NO_NODE, now_ms=now_ms)

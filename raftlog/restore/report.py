@@ -49,6 +49,7 @@ class Findings:
     """What the archive has. `losses` are about objects that are missing, damaged or outdated."""
 
     former_cluster_id: str
+    moment_ms: int | None  # Groups, start offsets and deletions are as of this time. None if the archive has no moment.
     metadata_ms: int  # When its metadata was written.
     complete_ms: int | None  # All partitions have what was committed at this time.
     counts: dict[str, int]
@@ -62,8 +63,10 @@ class Findings:
     notices: list[str]
 
 
-def findings_of(survey: Survey, plan: Plan, image: MetadataImage, notices: Sequence[str], expired: Sequence[ExpiredTopic] = ()) -> Findings:
-    """`image` has the users, ACLs and quotas of the new cluster."""
+def findings_of(
+    survey: Survey, plan: Plan, image: MetadataImage, notices: Sequence[str], expired: Sequence[ExpiredTopic] = (), *, takes_over: bool = True
+) -> Findings:
+    """`image` has the users, ACLs and quotas of the new cluster. Unless it `takes_over` the archive, no segment becomes unused."""
     own = [each for each in survey.all() if each.name.topic not in INTERNAL_TOPICS]
     head, restored_ids = survey.state.head, {topic.topic_id for topic in survey.chosen.topics.values()}
     times_ms = {each.name: each.complete_ms for each in own if not each.is_excluded and each.name.topic not in survey.chosen.undeleted}
@@ -77,14 +80,22 @@ def findings_of(survey: Survey, plan: Plan, image: MetadataImage, notices: Seque
     if unreported := [each.name for each in undeleted if each.position is None]:
         some = f"{counted(len(unreported), 'partition')} of deleted topics, such as {unreported[0]}"
         notices.append(f"the archive does not tell the last start of {some}. Records that DeleteRecords had removed may come back")
-    notices += _overdue(own, wait_ms_max=max(BEHIND_MS_MIN, 2 * survey.former.archive_interval_ms))
-    if unused := [key for each in own for key in each.unused_keys]:
+    if survey.keeps_later:
+        notices += _overdue(own, wait_ms_max=max(BEHIND_MS_MIN, 2 * survey.former.archive_interval_ms))
+    if later := [each.name for each in own if each.moment_end is not None and each.moment_end < each.end_offset]:
+        notices.append(
+            f"records from after the moment are kept in {counted(len(later), 'partition')}, such as {later[0]}. State that a program keeps in a "
+            "topic, like a changelog or Connect's offsets, may be ahead of its output. --at latest leaves them out"
+        )
+    unused = [key for each in own for key in each.unused_keys] if takes_over else []
+    if unused:
         some = f"{counted(len(unused), 'segment')}, such as {unused[0]}"
         notices.append(f"the new cluster neither reads nor deletes {some}: incomplete, or no part of a restored log. --json lists all")
     if head.left_out:
         notices.append(f"the archive has no secret configs of brokers. Set them again: {', '.join(head.left_out)}")
     return Findings(
         former_cluster_id=head.cluster_id,
+        moment_ms=None if survey.moment is None else survey.moment.time_ms,
         metadata_ms=head.written_ms,
         complete_ms=min(times_ms.values(), default=0) or None,
         counts={

@@ -1,15 +1,10 @@
-"""Finds the segments of tiered partitions in an archive, and chooses those that make up each log. No records are downloaded.
-
-Segments of several histories may lie side by side: after an unclean election, or if a cluster has uploaded after a restore took its archive.
-The segment with the highest leader epoch decides. Its index of leader epochs tells which records of the others belong to its log.
-"""
+"""Finds the segments of tiered partitions in an archive, and says which of them are whole. Records are read only to verify them."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, field
-from itertools import pairwise
+from collections.abc import Iterable
+from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from raftlog.core.log.epochs import EpochCache
@@ -20,6 +15,8 @@ from raftlog.core.tiering.takes import Take
 from raftlog.environment import ObjectStore, StoredObject
 from raftlog.errors import ObjectDamaged, ObjectMissing
 from raftlog.ids import NO_LEADER_EPOCH, LeaderEpoch, Offset
+from raftlog.restore.histories import History
+from raftlog.restore.sources import Source, read_whole
 from raftlog.slices import at_once
 from raftlog.storage.stores.limits import MANIFEST_BYTES_MAX, get_limited
 
@@ -37,39 +34,32 @@ class Listed:
     has_manifest: bool = False
 
 
-class Retention(NamedTuple):
-    """The limits of a topic, and a time shortly before the loss. A negative limit does not apply."""
-
-    ms: int = -1
-    size_bytes: int = -1
-    now_ms: int = 0
-
-    def may_have_cut(self, rest: Sequence[RemoteSegment]) -> bool:
-        """Return True if the segments fill half of a limit. Then the retention may have deleted those before them."""
-        age_ms = self.now_ms - min(segment.max_timestamp_ms if segment.max_timestamp_ms >= 0 else segment.started_ms for segment in rest)
-        return 0 <= self.ms <= 2 * age_ms or 0 <= self.size_bytes <= 2 * sum(segment.size_bytes for segment in rest)
-
-
 class Described(NamedTuple):
-    """What a manifest says."""
+    """What a manifest says. Segments of Apache Kafka have no generation."""
 
     segment: RemoteSegment
     indexes_bytes: int
     has_aborted: bool
+    generation: int | None
+
+    def is_since(self, generation: int) -> bool:
+        """Return True unless an earlier owner of the archive has uploaded it."""
+        return self.generation is None or self.generation >= generation
 
 
 class Damage(NamedTuple):
-    """A segment that can't be used. `segment` is None if its manifest can't be read."""
+    """A segment that no broker can serve. Its `.log` may still have records. `described` is None if its manifest can't be read."""
 
+    key: str
     start_offset: Offset
-    segment: RemoteSegment | None
-    problem: str
+    described: Described | None
+    has_log: bool
+    problem: str  # Empty if it only lacks its manifest, as after an interrupted upload or deletion.
 
 
 class Lineage(NamedTuple):
-    """The records of one log that the segments have without a gap. `epochs` and `snapshot`, of its producers, are as of its end."""
+    """The segments of one log, up to `last`. `epochs` and `snapshot`, of its producers, are as of its end."""
 
-    start_offset: Offset
     last: RemoteSegment
     epochs: EpochCache
     snapshot: bytes
@@ -79,33 +69,145 @@ class Lineage(NamedTuple):
         return at_once(ProducerStates.from_snapshot(self.snapshot, end_offset=self.last.end_offset, now_ms=0))
 
 
-@dataclass(slots=True)
 class Segments:
-    """All segments of one partition. `losses` say which of its records the archive should have, and does not."""
+    """All segments of one partition. `whole` is ordered by rank. Each coroutine raises StoreError, and may find more damage.
 
-    name: RemoteName
-    keys: set[str] = field(default_factory=set)  # Those without a manifest count, too. Their upload may have been interrupted.
-    whole: list[Described] = field(default_factory=list)
-    damaged: list[Damage] = field(default_factory=list)
-    lineage: Lineage | None = None
-    losses: list[str] = field(default_factory=list)
-    notices: list[str] = field(default_factory=list)
+    With `verified`, the contents of segments are checked, too. It has the keys of those that need no check any more.
+    """
+
+    def __init__(self, store: ObjectStore, name: RemoteName, verified: set[str] | None) -> None:
+        self.name = name
+        self.keys: set[str] = set()
+        self.whole: list[Described] = []
+        self.damaged: list[Damage] = []
+        self.known_start: Offset = 0  # Where the log began when the segment of `newest_history` was uploaded.
+        self._store = store
+        self._verified = verified
+
+    def described(self, *, generation: int = 0) -> list[RemoteSegment]:
+        """Return the segments that have a manifest, from this owner of the archive on."""
+        found = (*self.whole, *(damage.described for damage in self.damaged if damage.described is not None))
+        return [each.segment for each in found if each.is_since(generation)]
+
+    def damaged_ranges(self, *, generation: int) -> list[History]:
+        found = (damage.described for damage in self.damaged if damage.described is not None)
+        return [History(each.segment.epochs, each.segment.end_offset) for each in found if each.is_since(generation)]
 
     @property
     def epoch_max(self) -> LeaderEpoch:
-        segments = (*(each.segment for each in self.whole), *(each.segment for each in self.damaged if each.segment is not None))
-        return max((segment.epochs[-1][0] for segment in segments), default=NO_LEADER_EPOCH)
+        return max((segment.epochs[-1][0] for segment in self.described()), default=NO_LEADER_EPOCH)
+
+    @property
+    def end_offset(self) -> Offset:
+        return max((segment.end_offset for segment in self.described()), default=0)
+
+    def problems_from(self, offset: Offset) -> list[str]:
+        """Return the damage of the segments that may reach beyond an offset."""
+        relevant = (each for each in self.damaged if each.described is None or each.described.segment.end_offset > offset)
+        return [damage.problem for damage in relevant if damage.problem]
+
+    def unknown_ends(self, end_offset: Offset) -> list[str]:
+        """Name the unreadable manifests after the end of a log. Nothing tells whose records their segments have."""
+        later = (each for each in self.damaged if each.described is None and each.problem and each.start_offset >= end_offset)
+        return [f"{each.key} may have later records. If an earlier restore has accepted their loss, delete its manifest" for each in later]
+
+    def disagreeing(self, epochs: EpochCache, start_offset: Offset) -> range:
+        """Return the offsets at which segments have other records than a log."""
+        ranges = [
+            range(each.segment.agreed_end(epochs, max(each.segment.start_offset, start_offset)), each.segment.end_offset) for each in self.whole
+        ]
+        ranges = [each for each in ranges if each]
+        return range(min(each.start for each in ranges), max(each.stop for each in ranges)) if ranges else range(0)
+
+    def sources(self, epochs: EpochCache, *, end_offset: Offset) -> list[Source]:
+        """Return the segments as far as they agree with a log. The whole ones come first."""
+        found = [self._source(each.segment, epochs) for each in reversed(self.whole)]
+        for damage in self.damaged:
+            if damage.has_log and damage.described is not None:
+                found.append(self._source(damage.described.segment, epochs))
+            elif damage.has_log:
+                later = (each.segment.start_offset for each in self.whole if each.segment.start_offset > damage.start_offset)
+                found.append(Source(damage.key, damage.start_offset, min(later, default=end_offset), None, False))
+        return [source for source in found if source.start_offset < min(source.end_offset, end_offset)]
+
+    def _source(self, segment: RemoteSegment, epochs: EpochCache) -> Source:
+        end_offset = segment.agreed_end(epochs, segment.start_offset)
+        return Source(key_of(self.name, segment), segment.start_offset, end_offset, segment.size_bytes, False)
+
+    async def newest_history(self, *, generation: int, base: History) -> History | None:
+        """Return the log of the best segment that continues `base`, from this owner of the archive on."""
+        for described in reversed(list(self.whole)):
+            if described.is_since(generation) and described.segment.end_offset > base.end_offset:
+                lineage = await self._ending_with(described)
+                history = None if lineage is None else History(lineage.epochs.entries(), lineage.last.end_offset)
+                if history is not None and history.continues(base):
+                    self.known_start = history.start_offset
+                    return history
+        return None
+
+    async def lineage(self, epochs: EpochCache, *, start_offset: Offset, end_offset: Offset) -> Lineage | None:
+        """Return the whole segments of a log that follow each other from its start on, or None."""
+        while True:
+            remote = RemotePartition(self.name)
+            for described in sorted(self.whole, key=lambda each: each.segment.start_offset):
+                remote.add(described.segment, SegmentState.COPY_FINISHED)
+            parts = remote.parts_from(start_offset, epochs, end_offset=end_offset)
+            ending = [part.segment for part in parts if part.end_offset == part.segment.end_offset]
+            if not ending:
+                return None
+            last = next(each for each in self.whole if each.segment is ending[-1])
+            if (lineage := await self._ending_with(last)) is not None:
+                # Its own epochs lack those of the records that were deleted before its upload.
+                known = [entry for entry in epochs.entries() if entry[1] < lineage.last.end_offset]
+                return lineage._replace(epochs=History(known, lineage.last.end_offset).epochs()) if known else lineage
+
+    async def verify(self, *, start_offset: Offset, end_offset: Offset) -> None:
+        """Read all objects of the segments in a range, if that was asked for."""
+        for described in list(self.whole):
+            segment, key = described.segment, key_of(self.name, described.segment)
+            if self._verified is None or key in self._verified or segment.end_offset <= start_offset or segment.start_offset >= end_offset:
+                continue
+            if await self._ending_with(described) is None:
+                continue
+            try:
+                async for _ in read_whole(self._store, key, segment.size_bytes):
+                    pass
+            except (ObjectMissing, ObjectDamaged) as error:
+                self._found_damaged(described, str(error))
+            else:
+                self._verified.add(key)
+
+    async def _ending_with(self, described: Described) -> Lineage | None:
+        """Return what the indexes of a segment say about its log, or None if they are damaged."""
+        last, key = described.segment, key_of(self.name, described.segment)
+        try:
+            manifest = Manifest.parse(await get_limited(self._store, key + MANIFEST, MANIFEST_BYTES_MAX))
+            indexes = Indexes.parse(manifest, await get_limited(self._store, key + INDEXES, manifest.indexes_bytes))
+            epochs = EpochCache.from_text(bytes(indexes.epochs).decode())
+            epochs.truncate_from_end(last.end_offset)
+            if not epochs or epochs.latest_epoch != last.epochs[-1][0]:
+                raise ValueError("its leader epochs do not match the manifest")
+            lineage = Lineage(last, epochs, bytes(indexes.producers))
+            lineage.producers()
+        except (ValueError, ObjectMissing, ObjectDamaged) as error:
+            self._found_damaged(described, f"{key}{INDEXES} can't be used: {error}")
+            return None
+        return lineage
+
+    def _found_damaged(self, described: Described, problem: str) -> None:
+        self.whole.remove(described)
+        self.damaged.append(Damage(key_of(self.name, described.segment), described.segment.start_offset, described, True, problem))
 
 
 class SegmentReader:
     """Reads each whole manifest once, however often the archive is listed. Each coroutine raises StoreError."""
 
-    def __init__(self, store: ObjectStore) -> None:
+    def __init__(self, store: ObjectStore, *, verifies: bool = False) -> None:
         self.listed: dict[RemoteName, dict[str, Listed]] = {}
         self.kafka_ms = 0  # When Apache Kafka began to upload the newest of its segments that were read.
         self._store = store
         self._manifests: dict[str, Described | str] = {}  # A string says why one can't be read.
-        self._generations: dict[str, int | None] = {}
+        self._verified: set[str] | None = set() if verifies else None
 
     def note(self, stored: StoredObject) -> None:
         """Add an object to `listed`, if it is one of a segment."""
@@ -139,110 +241,40 @@ class SegmentReader:
         except ValueError as error:
             self._manifests[listed.key] = f"{listed.key}{MANIFEST} can't be used: {error}"
         else:
-            self._manifests[listed.key] = Described(segment, manifest.indexes_bytes, manifest.segment_indexes.transaction is not None)
-            self._generations[listed.key] = manifest.remote_log_segment_metadata.raftlog_generation
+            has_aborted = manifest.segment_indexes.transaction is not None
+            generation = manifest.remote_log_segment_metadata.raftlog_generation
+            self._manifests[listed.key] = Described(segment, manifest.indexes_bytes, has_aborted, generation)
             if manifest.checksums is None:
                 self.kafka_ms = max(self.kafka_ms, segment.started_ms)
 
-    async def segments_of(self, name: RemoteName, *, start_offset: Offset, retention: Retention, take: Take | None = None) -> Segments:
-        """Choose the records of a partition whose manifests were read. Its log is known to begin at `start_offset`, or later."""
-        found = Segments(name)
-        for listed in self.listed.get(name, {}).values():
-            found.keys.add(listed.key)
-            if not listed.has_manifest:
-                continue
-            if isinstance(described := self._manifests[listed.key], str):
-                found.damaged.append(Damage(listed.start_offset, None, described))
-            elif take is not None and take.disowns(name.topic_id, described.segment.id, self._generations[listed.key]):
+    async def segments_of(self, name: RemoteName, take: Take | None = None) -> Segments:
+        """Sort out the segments of a partition whose manifests were read."""
+        found = Segments(self._store, name, self._verified)
+        for key, listed in sorted(self.listed.get(name, {}).items()):
+            found.keys.add(key)
+            has_log = listed.log_bytes is not None
+            described = self._manifests[key] if listed.has_manifest else ""
+            if isinstance(described, str):
+                if described or take is None:  # After a take, only a manifest tells whose segment it is.
+                    found.damaged.append(Damage(key, listed.start_offset, None, has_log and take is None, described))
+            elif take is not None and take.disowns(name.topic_id, described.segment.id, described.generation):
                 continue
             elif problem := await self._incomplete(listed, described):
-                found.damaged.append(Damage(listed.start_offset, described.segment, problem))
+                found.damaged.append(Damage(key, listed.start_offset, described, has_log, problem))
             else:
                 found.whole.append(described)
-        found.whole.sort(key=lambda each: (rank(each.segment), each.segment.started_ms))
-        while found.whole and found.lineage is None:
-            last = found.whole[-1].segment
-            try:
-                found.lineage = await self._ending_with(name, last)
-            except (ValueError, ObjectMissing, ObjectDamaged) as error:
-                found.whole.pop()
-                found.damaged.append(Damage(last.start_offset, last, f"{key_of(name, last)}{INDEXES} can't be used: {error}"))
-        _choose(found, start_offset, retention)
+        found.whole.sort(key=lambda each: (History(each.segment.epochs, each.segment.end_offset).rank, each.segment.started_ms))
         return found
 
     async def _incomplete(self, listed: Listed, described: Described) -> str | None:
         """A listing may lack objects that were written during it, so the store is asked again before a segment counts as damaged."""
-        for suffix, size_bytes, expected in ((LOG, listed.log_bytes, described.segment.size_bytes), (INDEXES, listed.indexes_bytes, described[1])):
+        for suffix, size_bytes, expected in (
+            (LOG, listed.log_bytes, described.segment.size_bytes),
+            (INDEXES, listed.indexes_bytes, described.indexes_bytes),
+        ):
             try:
                 if size_bytes != expected and (size_bytes := await self._store.size(listed.key + suffix)) != expected:
                     return f"{listed.key}{suffix} has {size_bytes} bytes, not {expected}"
             except ObjectMissing:
                 return f"{listed.key}{suffix} is missing"
         return None
-
-    async def _ending_with(self, name: RemoteName, last: RemoteSegment) -> Lineage:
-        """Raises ValueError."""
-        key = key_of(name, last)
-        manifest = Manifest.parse(await get_limited(self._store, key + MANIFEST, MANIFEST_BYTES_MAX))
-        indexes = Indexes.parse(manifest, await get_limited(self._store, key + INDEXES, manifest.indexes_bytes))
-        epochs = EpochCache.from_text(bytes(indexes.epochs).decode())
-        epochs.truncate_from_end(last.end_offset)
-        if not epochs or epochs.latest_epoch != last.epochs[-1][0]:
-            raise ValueError("its leader epochs do not match the manifest")
-        lineage = Lineage(epochs.entries()[0][1], last, epochs, bytes(indexes.producers))
-        lineage.producers()
-        return lineage
-
-
-def rank(segment: RemoteSegment) -> tuple[LeaderEpoch, Offset]:
-    """Return what orders the ends of logs: the later leader counts, and then the longer log."""
-    return segment.epochs[-1][0], segment.end_offset
-
-
-def _choose(found: Segments, known_start: Offset, retention: Retention) -> None:
-    """Let the lineage begin after its last gap, and say what is missing or left out."""
-    lineage = found.lineage
-    if lineage is None:
-        found.losses += (damage.problem for damage in found.damaged if damage.segment is None or damage.segment.end_offset > known_start)
-        return
-    known_start, end_offset = max(known_start, lineage.start_offset), lineage.last.end_offset
-    runs = _runs(found, lineage.epochs, known_start, end_offset)
-    start_offset = runs[-1][0] if runs else end_offset
-    found.lineage = lineage._replace(start_offset=start_offset)
-    for before, after in pairwise(runs):
-        found.losses.append(f"no whole segment has the offsets {before[1]} to {after[0] - 1}, so the log would begin at {start_offset}")
-    if runs and runs[0][0] > known_start:
-        late = f"its segments begin at offset {runs[0][0]}, not {known_start}"
-        if retention.may_have_cut([each.segment for each in found.whole]):
-            found.notices.append(f"{late}: the retention has just deleted the others, or they are lost")
-        else:
-            found.losses.append(f"{late}: the others are lost, unless their records were deleted in the last seconds")
-    for damage in found.damaged:
-        segment = damage.segment
-        is_later = damage.start_offset >= lineage.last.start_offset if segment is None else rank(segment) > rank(lineage.last)
-        is_earlier = known_start < start_offset > damage.start_offset and (segment is None or segment.end_offset > known_start)
-        (found.losses if is_later or is_earlier else found.notices).append(damage.problem)
-    shadowed = [
-        (agreed_end, segment.end_offset)
-        for segment, _, _ in found.whole
-        if (agreed_end := segment.agreed_end(lineage.epochs, max(segment.start_offset, known_start))) < segment.end_offset
-    ]
-    if shadowed:
-        offsets = f"{min(start for start, _ in shadowed)} to {max(end for _, end in shadowed) - 1}"
-        found.notices.append(f"the archive also has other records at the offsets {offsets}, which a later leader did not have. They are left out")
-
-
-def _runs(found: Segments, epochs: EpochCache, offset: Offset, end_offset: Offset) -> list[tuple[Offset, Offset]]:
-    """Return the ranges from `offset` on that the segments have of a log."""
-    remote, runs = RemotePartition(found.name), []
-    for described in sorted(found.whole, key=lambda each: each.segment.start_offset):
-        remote.add(described.segment, SegmentState.COPY_FINISHED)
-    next_offset: Offset | None = offset
-    while next_offset is not None and next_offset < end_offset:
-        first = reached = next_offset
-        for part in remote.parts_from(first, epochs, end_offset=end_offset):
-            reached = part.end_offset
-        if reached > first:
-            runs.append((first, reached))
-        next_offset = remote.next_start(reached)
-    return runs

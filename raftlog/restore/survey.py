@@ -3,28 +3,39 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
+from raftlog.broker.tiering.cuts import OF_GROUPS
 from raftlog.broker.tiering.led import is_excluded
 from raftlog.client.progress import OnProgress, Progress
 from raftlog.config.node import KEYS, Settings
 from raftlog.config.topic import TopicConfig
 from raftlog.core.metadata.entities import EMPTY
+from raftlog.core.metadata.image import MetadataImage
 from raftlog.core.tiering import copies
+from raftlog.core.tiering.moments import Cut, MomentId
 from raftlog.core.tiering.owners import ALL_BROKERS
+from raftlog.core.tiering.progress import Progress as Report
+from raftlog.core.tiering.progress import positions_of
 from raftlog.core.tiering.segments import RemoteName
 from raftlog.core.tiering.state import DeletedTopic, State
+from raftlog.core.tiering.takes import Take
 from raftlog.environment import ObjectStore
-from raftlog.ids import INTERNAL_TOPICS, TopicName
+from raftlog.errors import ObjectDamaged, ObjectMissing
+from raftlog.ids import INTERNAL_TOPICS, TopicId, TopicName
 from raftlog.restore.downloads import Downloads
-from raftlog.restore.partitions import Kind, RestoredPartition, choose
-from raftlog.restore.segments import Retention, SegmentReader
-from raftlog.restore.topics import TIERED, Chosen, Selection, choose_topics
+from raftlog.restore.metadata import NewTopic
+from raftlog.restore.moments import Basis, choose_basis, holder_notices
+from raftlog.restore.partitions import Goal, Kind, RestoredPartition, choose
+from raftlog.restore.segments import SegmentReader
+from raftlog.restore.topics import Chosen, Selection, choose_topics, untiered
 from raftlog.storage.archived_cluster import note_keys, read_deleted, read_state, read_takes
-from raftlog.storage.archived_copies import read_progress
+from raftlog.storage.archived_copies import read_reports
+from raftlog.storage.archived_moments import list_moments, read_moment
 from raftlog.text.display import counted, iso_time
 
 MANIFESTS_AT_ONCE: Final = 64
@@ -40,22 +51,28 @@ NEW_SETTINGS: Final = ("log.cleanup.policy", "log.retention.ms", "log.local.rete
 _Item = TypeVar("_Item")
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Survey:
-    """What a restore brings back. `schemas` are the topics of schema registries. `outdated` has the losses that concern all partitions.
+    """What a restore brings back. `outdated` has the losses that concern all partitions.
 
     `former` has the FORMER_SETTINGS of the lost cluster. `settings` are those of the new one, with the dynamic values of NEW_SETTINGS.
     """
 
     state: State
+    moment: MomentId | None
+    keeps_later: bool  # Otherwise each partition is cut at the moment.
     chosen: Chosen
     partitions: dict[TopicName, list[RestoredPartition]]
-    schemas: Collection[TopicName]
     deleted: Sequence[DeletedTopic]
     notices: list[str]
     outdated: list[str]
     former: Settings
     settings: Settings
+
+    @property
+    def schemas(self) -> Collection[TopicName]:
+        """The topics of schema registries."""
+        return self.former.archive_schemas_topics
 
     def all(self) -> list[RestoredPartition]:
         return [partition for partitions in self.partitions.values() for partition in partitions]
@@ -87,7 +104,7 @@ async def for_each(items: Sequence[_Item], work: Callable[[_Item], Awaitable[Non
 
 
 class Surveyor:
-    """Copies are downloaded into `folder`. Without `keeps_all`, only those stay there that the report needs."""
+    """Records are downloaded into `folder`. Without `keeps_all`, only those stay there that the report needs."""
 
     def __init__(
         self, store: ObjectStore, folder: Path, selection: Selection, settings: Settings, *, node_count: int, keeps_all: bool, on_progress: OnProgress
@@ -98,25 +115,22 @@ class Surveyor:
         self._node_count = node_count
         self._keeps_all = keeps_all
         self._on_progress = on_progress
-        self._segments = SegmentReader(store)
+        self._segments = SegmentReader(store, verifies=selection.verifies)
         self._downloads = Downloads(store, folder)
 
     async def survey(self) -> Survey:
         """Raises StoreError, InvalidArgument, OSError."""
-        store, reader, notices, outdated = self._store, self._segments, list[str](), list[str]()
-        state = await read_state(store, notice=outdated.append)
+        store, reader, at = self._store, self._segments, self._selection.at
+        notices: list[str] = []
+        # Each of these names only objects that were written before it, so the listing comes last.
+        reports = await read_reports(store, notice=notices.append)
+        basis = await choose_basis(store, at, reports)
         deleted = await read_deleted(store, notice=notices.append)
-        positions = await read_progress(store, notice=notices.append, notes=deleted)  # Before the listing, which then has all that they speak of.
-        takes = await read_takes(store, notice=outdated.append)
+        takes = await read_takes(store, notice=basis.losses.append)
         listings = await self._list()
-        noted = (await note_keys(store)).keys() - state.image.topic_names.keys()
-        taken = {topic_id for topic_id, take in takes.items() if take.generation <= state.head.stamp.generation}
-        if len(taken) < len(takes):
-            outdated.append("the newest state is from before archive.claim=take, and may have the topics, configs and ACLs of the other cluster")
-        unnoted = [name for name in (*reader.listed, *listings) if name.topic_id not in noted and name.topic_id not in taken]
-        former = replace(self._settings, **{KEYS[name].field: _former_value(state, name) for name in FORMER_SETTINGS})
-        schemas = former.archive_schemas_topics
-        chosen = choose_topics(state.image, deleted, unnoted, self._selection, self._settings, schemas=schemas, node_count=self._node_count)
+        state = basis.state
+        former = self._former_settings(state)
+        chosen = await self._choose_topics(basis, deleted, takes, listings, former)
         names = [RemoteName(topic.name, topic.topic_id, index) for topic in chosen.topics.values() for index in range(len(topic.factors))]
         await for_each(
             reader.unread(names),
@@ -125,35 +139,71 @@ class Surveyor:
             text="reading manifests",
             on_progress=self._on_progress,
         )
-        if reader.kafka_ms > state.head.written_ms:
-            outdated.append(
+        if reader.kafka_ms > state.head.written_ms and not isinstance(at, int):
+            basis.losses.append(
                 f"Apache Kafka ran this cluster at {iso_time(reader.kafka_ms)}, and may still do so. It makes no backup, so all but the tiered "
                 f"records are as of {iso_time(state.head.written_ms)}"
             )
-        configs = {name: TopicConfig.resolve(former, topic.configs) for name, topic in chosen.topics.items()}
-        kinds = {name: self._kind_of(name, config, former) for name, config in configs.items()}
+        goals = _Goals(basis, reports, deleted, takes, undeleted=chosen.undeleted, keeps_later=at is None)
+        kinds = {name: self._kind_of(topic, former) for name, topic in chosen.topics.items()}
         found: dict[RemoteName, RestoredPartition] = {}
 
         async def look_at(name: RemoteName) -> None:
-            position, take = positions.get((name.topic_id, name.partition)), takes.get(name.topic_id)
-            config, last_ms = configs[name.topic], max(state.head.written_ms, 0 if position is None else position.written_ms)
-            retention = Retention(config.retention_ms, config.retention_bytes, last_ms) if config.deletes else Retention()
-            segments = await reader.segments_of(name, start_offset=0 if position is None else position.start_offset, retention=retention, take=take)
-            found[name] = await choose(store, self._downloads, segments, listings.get(name, {}), position, kinds[name.topic], take)
+            goal, kind = goals.of(name), kinds[name.topic]
+            if goal.cut is not None and goal.cut.is_archived:  # The setting may have changed since the moment.
+                kind = kind._replace(is_excluded=False)
+            elif not goal.keeps_later:
+                kind = kind._replace(is_excluded=True)
+            segments = await reader.segments_of(name, goal.take)
+            found[name] = await choose(store, self._downloads, segments, listings.get(name, {}), kind, goal)
 
         await for_each(names, look_at, at_once=PARTITIONS_AT_ONCE, text="reading partitions", on_progress=self._on_progress)
         partitions: dict[TopicName, list[RestoredPartition]] = {}
         for name in names:
             partitions.setdefault(name.topic, []).append(found[name])
-        for topic in list(chosen.topics.values()):
-            if not kinds[topic.name].is_tiered and any(each.lineage for each in partitions[topic.name]):
-                chosen.topics[topic.name] = topic._replace(configs={**topic.configs, TIERED: "true"})
-                chosen.notices.append(f"{topic.name} gets {TIERED}=true, because the archive has its records only as tiered segments")
-            if topic.name in schemas and partitions[topic.name][0].lineage is not None:
-                chosen.notices.append(f"{topic.name} is tiered, so its schemas are not read: a registry may give out the last schema ids again")
+        if self._selection.downloads_all:
+            chosen.topics.update({name: untiered(topic) for name, topic in chosen.topics.items()})
+        if self._selection.verifies:
+            notices += await _damaged_metadata(store)
         dynamic = state.image.configs.get(ALL_BROKERS, EMPTY)
-        settings = replace(self._settings, **{KEYS[name].field: _former_value(state, name) for name in NEW_SETTINGS if name in dynamic})
-        return Survey(state, chosen, partitions, schemas, deleted, [*notices, *chosen.notices], outdated, former, settings)
+        return Survey(
+            state=state,
+            moment=None if basis.moment is None else basis.moment.id,
+            keeps_later=at is None,
+            chosen=chosen,
+            partitions=partitions,
+            deleted=deleted,
+            notices=[*notices, *basis.notices, *holder_notices(basis, reports), *chosen.notices],
+            outdated=basis.losses,
+            former=former,
+            settings=replace(self._settings, **{KEYS[name].field: _former_value(state, name) for name in NEW_SETTINGS if name in dynamic}),
+        )
+
+    def _former_settings(self, state: State) -> Settings:
+        return replace(self._settings, **{KEYS[name].field: _former_value(state, name) for name in FORMER_SETTINGS})
+
+    async def _choose_topics(
+        self, basis: Basis, deleted: Sequence[DeletedTopic], takes: Mapping[TopicId, Take], copied: Iterable[RemoteName], former: Settings
+    ) -> Chosen:
+        state, earlier = basis.state, basis.earlier
+        taken = {topic_id for topic_id, take in takes.items() if take.generation <= state.head.stamp.generation}
+        if len(taken) < len(takes):
+            basis.losses.append("the newest state is from before archive.claim=take, and may have the topics, configs and ACLs of the other cluster")
+        explained = taken | ((await note_keys(self._store)).keys() - state.image.topic_names.keys())
+        unnoted = [name for name in (*self._segments.listed, *copied) if name.topic_id not in explained]
+        chosen = choose_topics(
+            state.image,
+            deleted,
+            unnoted if self._selection.at is None else [],
+            self._selection,
+            self._settings,
+            schemas=former.archive_schemas_topics,
+            node_count=self._node_count,
+            earlier=None if earlier is None else earlier.image,
+        )
+        if earlier is not None and earlier is not state:
+            _undo_lowered_retentions(chosen, former, earlier.image, self._former_settings(earlier))
+        return chosen
 
     async def _list(self) -> dict[RemoteName, dict[tuple[copies.Stamp, str], int]]:
         """List the whole archive. Return the objects of the copies."""
@@ -169,9 +219,80 @@ class Surveyor:
                 self._on_progress(Progress(f"listing the archive: {counted(count, 'object')}", count))
         return listings
 
-    def _kind_of(self, name: TopicName, config: TopicConfig, former: Settings) -> Kind:
-        is_kept = self._keeps_all or name in INTERNAL_TOPICS or name in former.archive_schemas_topics
-        return Kind(config.remote_storage_enable, config.compacts, is_excluded(name, former) and not config.remote_storage_enable, is_kept)
+    def _kind_of(self, topic: NewTopic, former: Settings) -> Kind:
+        config = TopicConfig.resolve(former, topic.configs)
+        is_internal, has_schemas = topic.name in INTERNAL_TOPICS, topic.name in former.archive_schemas_topics
+        return Kind(
+            is_tiered=config.remote_storage_enable and not has_schemas and not self._selection.downloads_all,
+            is_excluded=is_excluded(topic.name, former) and not config.remote_storage_enable,
+            is_kept=self._keeps_all or is_internal or has_schemas,
+            # The groups are read as of the moment, so they always need its head.
+            tombstones_ms=config.delete_retention_ms if config.compacts and topic.name not in OF_GROUPS else None,
+        )
+
+
+class _Goals:
+    """What the moment and the brokers' reports say about each partition."""
+
+    def __init__(
+        self,
+        basis: Basis,
+        reports: Sequence[Report],
+        deleted: Sequence[DeletedTopic],
+        takes: Mapping[TopicId, Take],
+        *,
+        undeleted: Collection[TopicName],
+        keeps_later: bool,
+    ) -> None:
+        self._moment = None if basis.moment is None else basis.moment.id
+        self._cuts = {} if basis.moment is None else basis.moment.cuts_by_partition()
+        self._takes = takes
+        self._undeleted = undeleted
+        self._keeps_later = keeps_later
+        all_reports = [*reports, *(report for note in deleted for report in note.head.progress)]
+        generation = 0 if self._moment is None else self._moment.generation
+        self._positions = positions_of(all_reports)
+        self._recent_positions = positions_of(report for report in all_reports if report.generation >= generation)
+
+    def of(self, name: RemoteName) -> Goal:
+        key, take = (name.topic_id, name.partition), self._takes.get(name.topic_id)
+        if self._moment is None or name.topic in self._undeleted:
+            return Goal(position=self._positions.get(key), take=take)
+        cut = self._cuts.get(key)
+        if cut is None:  # It was created after the moment.
+            cut = Cut(name.topic_id, name.partition, 0, 0, epochs=(), head=None, is_copied=False, is_tiered=False)
+        elif not cut.is_archived and self._keeps_later:
+            return Goal(position=self._positions.get(key), take=take)
+        return Goal(self._moment, cut, self._keeps_later, self._recent_positions.get(key), take)
+
+
+def _undo_lowered_retentions(chosen: Chosen, settings: Settings, earlier: MetadataImage, earlier_settings: Settings) -> None:
+    """Give topics the retention of the moment if it was lowered since. Otherwise the new cluster would delete what the moment has."""
+    for name, topic in list(chosen.topics.items()):
+        if topic.topic_id not in earlier.topic_names:
+            continue
+        now = TopicConfig.resolve(settings, topic.configs)
+        before = TopicConfig.resolve(earlier_settings, earlier.topic_configs(name))
+        limits = (("retention.ms", now.retention_ms, before.retention_ms), ("retention.bytes", now.retention_bytes, before.retention_bytes))
+        lowered = {config: str(former) for config, limit, former in limits if limit >= 0 and not 0 <= former <= limit}
+        if lowered:
+            chosen.topics[name] = topic._replace(configs={**topic.configs, **lowered})
+            chosen.notices.append(f"{' and '.join(lowered)} of {name} was lowered after the moment, so it has its former value")
+
+
+async def _damaged_metadata(store: ObjectStore) -> list[str]:
+    """Read all moments and states, and name those that are damaged."""
+    problems = []
+    for moment_id in await list_moments(store):
+        try:
+            await read_moment(store, moment_id)
+        except ObjectDamaged as error:
+            problems.append(f"{error}. No restore can return to that moment")
+        except ObjectMissing:
+            continue  # Its time has just ended.
+    with suppress(ObjectMissing, ObjectDamaged):  # Then a restore that needs a state has said so.
+        await read_state(store, notice=problems.append)
+    return problems
 
 
 def _former_value(state: State, name: str) -> Any:

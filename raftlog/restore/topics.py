@@ -1,4 +1,4 @@
-"""PURE. Chooses the topics of a restore: those of the state, deleted ones on request, and those that were created after the state."""
+"""PURE. Chooses the topics of a restore: those of the moment, those that were created after it, and deleted ones on request."""
 
 from __future__ import annotations
 
@@ -17,20 +17,23 @@ from raftlog.core.tiering.segments import RemoteName
 from raftlog.core.tiering.state import DeletedTopic, is_topic_name
 from raftlog.ids import INTERNAL_TOPICS, REMOTE_METADATA_TOPIC, TopicId, TopicName, format_uuid
 from raftlog.restore.metadata import NewTopic
+from raftlog.restore.moments import At
 from raftlog.text.display import counted
 from raftlog.text.names import quoted_with_hint
 
-TIERED: Final = "remote.storage.enable"
 FOR_EVER: Final = {"cleanup.policy": "delete", "retention.ms": "-1", "retention.bytes": "-1"}
 PARTITIONS_MAX: Final = 100_000  # A folder with a higher number is not that of a partition.
 
 
 @dataclass(frozen=True, kw_only=True)
 class Selection:
-    """`topics` are names or patterns; without any, all topics are restored. `deleted` are names or ids of deleted topics."""
+    """What a restore is asked for. `topics` are names or patterns; without any, all topics are restored."""
 
     topics: Sequence[str] = ()
-    deleted: Sequence[str] = ()
+    deleted: Sequence[str] = ()  # The names or ids of deleted topics.
+    at: At = None
+    downloads_all: bool = False  # Also the records of tiered topics.
+    verifies: bool = False  # The contents of remote segments are checked, too.
 
     def has(self, name: TopicName) -> bool:
         return not self.topics or any(fnmatchcase(name, pattern) for pattern in self.topics)
@@ -74,12 +77,18 @@ def choose_topics(
     *,
     schemas: Collection[TopicName],
     node_count: int,
+    earlier: MetadataImage | None = None,
 ) -> Chosen:
-    """`unnoted` are the partitions that have objects, and no note of a deletion. Raises InvalidArgument for a topic that the archive lacks."""
+    """`unnoted` are the partitions that have objects, and no note of a deletion. `earlier` is the metadata of the moment.
+
+    Raises InvalidArgument for a topic that the archive lacks.
+    """
     chosen = Chosen()
     for name, topic in sorted(image.topics.items()):
         if topic.partitions:
             chosen.add(topic, image.topic_configs(name))
+    if earlier is not None:
+        _undo_deletions(chosen, earlier, image)
     _add_unknown(chosen, unnoted, settings, schemas=schemas, node_count=node_count)
     chosen.topics.pop(REMOTE_METADATA_TOPIC, None)
     for text in selection.deleted:
@@ -89,8 +98,9 @@ def choose_topics(
         name = note.topic.name
         if name in chosen.topics and chosen.topics[name].topic_id != note.topic.topic_id:
             chosen.notices.append(f"the deleted topic {name} takes the place of the later one with that name, which stays in the archive")
-        chosen.add(note.topic, note.configs)
-        chosen.undeleted.add(name)
+        if earlier is None or note.topic.topic_id not in earlier.topic_names:  # Otherwise the moment has it.
+            chosen.add(note.topic, note.configs)
+            chosen.undeleted.add(name)
     for pattern in selection.topics:
         if not any(fnmatchcase(name, pattern) for name in chosen.topics):
             hint = f"; add --deleted {pattern} for the deleted one" if any(each.topic.name == pattern for each in deleted) else ""
@@ -103,6 +113,21 @@ def choose_topics(
     if twins := chosen.twins():
         chosen.notices.append(f"the topics {' and '.join(twins)} need disks that tell upper from lower case, unlike most on Windows and macOS")
     return chosen
+
+
+def _undo_deletions(chosen: Chosen, earlier: MetadataImage, image: MetadataImage) -> None:
+    """Add the topics that were deleted after the moment. The groups of the moment may still have to read them."""
+    for name, topic in sorted(earlier.topics.items()):
+        if topic.partitions and topic.topic_id not in image.topic_names and name != REMOTE_METADATA_TOPIC:
+            replaced = ", in place of the later one with that name" if name in chosen.topics else ""
+            chosen.notices.append(f"{name} was deleted after the moment, so it is restored{replaced}")
+            chosen.add(topic, earlier.topic_configs(name))
+
+
+def untiered(topic: NewTopic) -> NewTopic:
+    """Return a topic for a cluster that has no archive."""
+    configs = {name: value for name, value in topic.configs.items() if not name.startswith(("remote.", "local.retention."))}
+    return topic._replace(configs=configs)
 
 
 def _add_unknown(chosen: Chosen, names: Iterable[RemoteName], settings: Settings, *, schemas: Collection[TopicName], node_count: int) -> None:

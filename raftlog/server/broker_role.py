@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from raftlog.broker.cluster.auto_topics import AutoTopics
@@ -36,6 +37,7 @@ from raftlog.core.metadata.features import (
     CASELESS_FEATURE,
     LOG_REPORTS_FEATURE,
     MACHINE_FEATURE_PREFIX,
+    MOMENTS_FEATURE,
     REPAIR_FEATURE,
     RESIGNS_FEATURE,
     TIERS_NEW_TOPICS_FEATURE,
@@ -43,7 +45,10 @@ from raftlog.core.metadata.features import (
 )
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.environment import Environment
+from raftlog.errors import InvalidRequest
 from raftlog.ids import NodeId
+from raftlog.network.connection import RequestContext
+from raftlog.protocol.acls import Operation, ResourceType
 from raftlog.protocol.apis import ApiKey
 from raftlog.protocol.archive_report import ArchiveReport
 from raftlog.protocol.clocks import ClockReport
@@ -214,6 +219,19 @@ class BrokerRole:
         assert self.tiering is not None
         return await in_slices(report(self.tiering))
 
+    async def _moment_step(self, access: Access | None, context: RequestContext, name: str) -> list[str]:
+        """Answer the broker that records a moment. Raises ApiError."""
+        from raftlog.core.tiering.moment_steps import Question
+
+        assert self.tiering is not None
+        if access is not None:
+            access.require(context, Operation.CLUSTER_ACTION, ResourceType.CLUSTER)
+        try:
+            question = Question.decode(name)
+        except ValueError as error:
+            raise InvalidRequest(str(error)) from None
+        return (await self.tiering.recorder.answer(question)).encode()
+
     def _tiering(self) -> Tiering:
         from raftlog.broker.tiering.tiering import Tiering  # A broker without an archive saves the time and the memory.
 
@@ -226,6 +244,7 @@ class BrokerRole:
             metadata=self.metadata,
             auto_topics=self.auto_topics,
             controller=self.channel,
+            transactions=self.transactions,
         )
         self._dynamic.subscribe(tiering.archive.reconfigure)
         self._dynamic.subscribe(tiering.channels.login.reconfigure)
@@ -243,7 +262,13 @@ class BrokerRole:
         share_offsets = ShareOffsets(self.coordinators, self.share_states, node_id=settings.node_id, metadata=metadata, replicas=self.replicas)
         families = (
             AclHandlers(settings, metadata),
-            AlterConfigHandlers(self._dynamic, forwarding=forwarding, metadata=metadata, access=access),
+            AlterConfigHandlers(
+                self._dynamic,
+                forwarding=forwarding,
+                metadata=metadata,
+                access=access,
+                order_archive=self.tiering.requests.obey if self.tiering else None,
+            ),
             ClientQuotaHandlers(metadata),
             ConfigHandlers(
                 self._dynamic,
@@ -253,11 +278,18 @@ class BrokerRole:
                 health=self.replicas.health,
                 scrub=self.repairs.report,
                 archive=self._archive_report if self.tiering else None,
+                ask_archive=self.tiering.requests.answer if self.tiering else None,
+                moment_step=partial(self._moment_step, access) if self.tiering else None,
             ),
             ConsumerGroupHandlers(settings, coordinators=self.coordinators, metadata=metadata, access=access),
             FindCoordinatorHandler(self.coordinators, self.transactions.runtime, self.share_coordinators.runtime),
             GroupHandlers(settings, coordinators=self.coordinators, share_offsets=share_offsets),
-            LogAdminHandlers(replicas=self.replicas, logs=self._logs, files=environment.files),
+            LogAdminHandlers(
+                replicas=self.replicas,
+                logs=self._logs,
+                files=environment.files,
+                before_deletion=self.tiering.cuts.before_deletion if self.tiering else None,
+            ),
             LogQueryHandlers(replicas=self.replicas),
             OffsetHandlers(self.coordinators, metadata=metadata, replicas=self.replicas, verifier=self.verifier),
             self._produce,
@@ -326,6 +358,8 @@ class BrokerRole:
             names.append(CASELESS_FEATURE)
         if self.tiering is not None:
             names.append(ARCHIVE_FEATURE)
+            if not self._settings.archive_read_only:
+                names.append(MOMENTS_FEATURE)
             if self._settings.log_remote_storage_enable and not self._settings.archive_read_only:
                 names.append(TIERS_NEW_TOPICS_FEATURE)
         if machine := self._dynamic.static.broker_machine:

@@ -13,6 +13,7 @@ log.py                  one partition, from opening to close
 appending.py, reading.py, cutting.py    its other methods: append, read, remove records. log_state.py has what they share
 tiered.py, extracts.py  a log whose first records are only in the archive; a range of a log on its way there
 archived_cluster.py     reads an archive's owner, states and deleted topics; takes it over
+archived_moments.py     lists, reads and gives up an archive's moments
 archived_copies.py      reads an archive's copies of partitions, and the brokers' progress
 stores/                 the buckets and directories of the archive
 log_checks.py           checks what was read, and closes damaged segments to readers

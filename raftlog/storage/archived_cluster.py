@@ -6,8 +6,11 @@ Each function raises StoreError.
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from random import Random
 from typing import Final
+
+from msgspec.structs import replace
 
 from raftlog.core.tiering import owners, takes
 from raftlog.core.tiering.envelope import pack, unpack
@@ -47,6 +50,31 @@ async def read_owner(store: ObjectStore) -> Link | None:
     raise StoreError(f"the archive lists objects below {OWNERS} that it does not have")
 
 
+async def read_last_whole_link(store: ObjectStore, *, notice: Callable[[str], None]) -> Link | None:
+    """Return the newest link that can be read, even if link 0 is missing. `notice` gets a line for each newer one."""
+    for _ in range(ATTEMPTS_MAX):
+        with suppress(ObjectMissing):
+            for number in reversed(await link_numbers(store)):
+                try:
+                    return unpack(link_key(number), await get_limited(store, link_key(number), LINK_BYTES_MAX), Link, version=owners.VERSION)
+                except ObjectDamaged as error:
+                    notice(str(error))
+            return None
+    raise StoreError(f"the archive lists objects below {OWNERS} that it does not have")
+
+
+async def mend_links(store: ObjectStore) -> None:
+    """Make a chain usable whose first link is missing, or whose last one is damaged, so that `take_over` can follow."""
+    numbers, whole = await link_numbers(store), await read_last_whole_link(store, notice=lambda _: None)
+    if whole is None:
+        return
+    if numbers[0] != 0:
+        await add_link(store, replace(whole, number=0))
+    if whole.number < numbers[-1]:  # The damaged link may have begun a generation.
+        returns_to = whole.returns_to or whole.token
+        await add_link(store, replace(whole, number=numbers[-1] + 1, generation=whole.generation + 1, returns_to=returns_to))
+
+
 async def add_link(store: ObjectStore, link: Link) -> None:
     """Try to add a link. Only `read_owner` tells whether it counts: its number may be that of an old link which was deleted."""
     await store.create(link_key(link.number), pack(link, version=owners.VERSION))
@@ -80,7 +108,7 @@ async def take_over(store: ObjectStore, *, cluster_id: str, now_ms: int, random:
 
 async def read_takes(store: ObjectStore, *, notice: Callable[[str], None]) -> dict[TopicId, Take]:
     """Return the last use of `archive.claim=take` by a cluster that had each topic. `notice` gets a line for each one that can't be read."""
-    owner, found = await read_owner(store), dict[TopicId, Take]()
+    owner, found = await read_last_whole_link(store, notice=lambda _: None), dict[TopicId, Take]()
     for key in map(take_key, () if owner is None else owner.takes):
         try:
             take = unpack(key, await get_limited(store, key, CLUSTER_BYTES_MAX), Take, version=takes.VERSION)

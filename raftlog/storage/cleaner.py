@@ -136,6 +136,8 @@ class LogCleaner:
         stable_offset = self._stable_offset(name)
         if stable_offset is None:
             return None
+        if log.compaction_limit is not None:
+            stable_offset = min(stable_offset, log.compaction_limit)
         dirt = await assess(
             log,
             cleaned_offset=self._logs.cleaned_offsets.get(name, log.log_start_offset),

@@ -7,7 +7,7 @@ only copy. The second pass sends the bytes, and compares their checksums with th
 from __future__ import annotations
 
 import sys
-from collections.abc import AsyncIterator, Awaitable, Callable, Generator
+from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Sequence
 from typing import Final, NamedTuple, TypeAlias
 
 from raftlog.core.log.checkpoint_text import format_checkpoint
@@ -109,6 +109,38 @@ async def content_of(log: Log, found: Extract, *, is_valid: Callable[[], bool], 
     if (checksums.size_bytes, tuple(checksums.blocks)) != (segment.size_bytes, found.blocks):
         raise RangeChanged(f"{log.topic_partition} has changed")
     yield b"".join(parts)
+
+
+class Joined:
+    """The batches of adjacent remote segments, with the indexes of one segment that has them all."""
+
+    def __init__(self, start_offset: Offset) -> None:
+        self.chunks: list[Buffer] = []
+        self._scan = _Scan(ProducerStates(), start_offset)
+        self._checksums = _Checksums()
+        self._aborted = bytearray()
+        self._last: Indexes | None = None
+
+    def add(self, indexes: Indexes, blocks: Sequence[Buffer]) -> Generator[None]:
+        """Add the next segment. Works in slices. Raises CorruptMessage, UnsupportedForMessageFormat."""
+        content = bytearray()
+        for block in blocks:
+            content += block
+            self._checksums.add(block)
+            yield
+        yield from self._scan.feed(content)
+        self.chunks += blocks
+        # The scan does not know where the transactions began that were open at its start.
+        self._aborted += indexes.aborted
+        self._last = indexes
+
+    def described(self, segment: RemoteSegment) -> Extract:
+        scan, last = self._scan, self._last
+        assert last is not None
+        assert scan.size_bytes == segment.size_bytes
+        scan.note_time()
+        indexes = Indexes(scan.offsets, scan.times, last.producers, last.epochs, self._aborted)
+        return Extract(segment, indexes, tuple(self._checksums.blocks), scan.record_count)
 
 
 async def _chunks(

@@ -173,6 +173,7 @@ class Log(LogAppends, LogRebuilds, TieredLog):
             self.epochs.assign(epoch, start_offset)
         self.producers = former.producers
         self.purge_count = former.purge_count
+        self.compaction_limit = former.compaction_limit
         self._snapshots.begin(self.producers, self.log_end_offset)
 
     # --- flushing -----------------------------------------------------------------------------------------------------

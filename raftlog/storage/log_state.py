@@ -65,6 +65,7 @@ class LogState:
         self._failure: str | None = None  # Why nothing can be appended any more: the disk failed, or the log is closed.
         self.is_copied = False  # To another disk. Compaction waits: it could remove a tombstone, but not the older record in the copy.
         self.keeps_tombstones = False  # And markers, while the whole log is read for the archive. A round that has begun may still remove some.
+        self.compaction_limit: Offset | None = None  # While a moment is uploaded, no record from this offset on replaces another.
         self.purge_count = 0  # Grows when compaction removes tombstones or markers. A reader that has begun may miss them.
         self.lent_offset: Offset = 0  # Sockets may refer to the pages of records below it. See lending.py.
         self.may_lend = True  # False while the log is prepared for a truncation.

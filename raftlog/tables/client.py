@@ -8,10 +8,10 @@ from functools import cache
 from typing import TYPE_CHECKING, Final
 
 from raftlog.admin.queries.groups import commit_offsets, committed_metadata
-from raftlog.admin.queries.offsets import OffsetChoice, bounds_of, choose_offsets, require
+from raftlog.admin.queries.offsets import EpochEnd, OffsetChoice, bounds_of, choose_offsets, epoch_ends, require
 from raftlog.admin.queries.partitions import PATTERN_CHARACTERS, no_such_topic, topics_of
 from raftlog.admin.queries.topics import ensure_topic
-from raftlog.client.errors import InvalidArgument, NotAuthorized, NotFound
+from raftlog.client.errors import ClientError, InvalidArgument, NotAuthorized, NotFound, Refused, Unreachable
 from raftlog.client.lookups import metadata_request
 from raftlog.client.session import Session
 from raftlog.client.wire import ALLOW
@@ -60,6 +60,18 @@ class TableClient(RecordAdmin):
     def create_topic(self, name: str) -> bool:
         """Create a topic as producing to it would, unless it exists. Return True if it was created."""
         return ensure_topic(self._brokers, name)
+
+    def epoch_ends(self, topic: str, epochs: Mapping[int, int]) -> dict[int, EpochEnd]:
+        """Return where a leader epoch ends in each of these partitions. It is empty if the cluster can't tell."""
+        if not epochs or ApiKey.OFFSET_FOR_LEADER_EPOCH not in self._brokers.retry(lambda: self._brokers.client().supported_versions()):
+            return {}
+        keyed = {TopicPartition(topic, partition): epoch for partition, epoch in epochs.items()}
+        found = {}
+        for key, end in epoch_ends(self._brokers, keyed).items():
+            if isinstance(end, ClientError):
+                raise end if isinstance(end, Refused) else Unreachable(f"{key}: {end}")
+            found[key.partition] = end
+        return found
 
     def offsets_since(self, topic: Topic, offsets: Offsets, since_ms: int | None) -> Offsets:
         """Leave out the start of each partition in which all records are older than a time."""

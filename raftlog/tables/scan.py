@@ -11,10 +11,10 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from raftlog.client.session import Session
-from raftlog.ids import TopicId, TopicPartition
+from raftlog.ids import NO_LEADER_EPOCH, TopicId, TopicPartition
 from raftlog.records.reader import READ_COMMITTED, Events, Reader
 from raftlog.records.text import Consumed
-from raftlog.records.unpacking import Packed
+from raftlog.records.unpacking import Batches, Packed
 
 from .unpacking import unpack
 
@@ -53,21 +53,35 @@ class Scanner:
         """Raises Unreachable."""
         self._topic = topic
         self._reader = Reader(session, [topic.name], events=events, isolation=READ_COMMITTED)
+        self._epochs: dict[int, dict[int, range]] = {}  # For each partition of the last reading: the offsets of each leader epoch.
 
     def close(self) -> None:
         self._reader.close()
+
+    def epoch_before(self, partition: int, offset: int) -> int | None:
+        """Return the leader epoch of the offset before this one, if the last call of `chunks` has read that."""
+        return next((epoch for epoch, offsets in self._epochs.get(partition, {}).items() if offset - 1 in offsets), None)
+
+    def _note_epoch(self, batches: Batches) -> None:
+        """Note the batch that was opened last. It may be a marker, or of an aborted transaction."""
+        known = self._epochs.setdefault(batches.key.partition, {})
+        if batches.leader_epoch != NO_LEADER_EPOCH:
+            start = known[batches.leader_epoch].start if batches.leader_epoch in known else min(batches.offset, batches.end_offset - 1)
+            known[batches.leader_epoch] = range(start, batches.end_offset)
 
     def chunks(self, offsets: Offsets, *, rows_max: int = ROWS_MAX, part_bytes: int | None = None) -> Generator[Chunk]:
         """Yield the records at these offsets, in the order of each partition. Raises ClientError, also if some were deleted."""
         wanted = {TopicPartition(self._topic.name, partition): each for partition, each in offsets.items() if each}
         self._reader.assign({key: each.start for key, each in wanted.items()}, {key: each.stop for key, each in wanted.items()}, self._topic.id)
         covered = {key.partition: each.start for key, each in wanted.items()}
+        self._epochs = {}
         parts: list[Packed | Consumed] = []
         ends: dict[int, int] = {}
         rows = size_bytes = 0
         for batches in self._reader.batches():
             for part in batches.packed(wanted[batches.key].stop):
                 parts.append(part)
+                self._note_epoch(batches)
                 if isinstance(part, Packed):
                     ends[part.key.partition], rows, size_bytes = part.end, rows + part.header.record_count, size_bytes + len(part.content)
                 else:
@@ -75,6 +89,7 @@ class Scanner:
                 if rows >= rows_max or size_bytes >= BYTES_MAX:
                     yield from _cut(unpack(parts), covered, ends, rows_max, part_bytes)
                     parts, ends, rows, size_bytes = [], {}, 0, 0
+            self._note_epoch(batches)
         if ends := {key.partition: each.stop for key, each in wanted.items() if covered[key.partition] < each.stop}:
             yield from _cut(unpack(parts), covered, ends, rows_max, part_bytes)
 

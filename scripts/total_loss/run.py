@@ -25,11 +25,13 @@ from raftlog.local.ports import free_ports
 from raftlog.local.processes import kill_processes, raftlog_command, start_process, stop_processes
 from raftlog.storage.archived_cluster import read_state
 from raftlog.storage.archived_copies import read_progress
+from raftlog.storage.archived_moments import list_moments
 from raftlog.storage.stores.opening import open_url
 from total_loss.clients import PARTITION_COUNT, TIMEOUT_S, TOPICS, TRANSACTIONAL_IDS, ask_registry, now_ms
 from total_loss.compare import Comparison, Event, read_all
 
 HELD: Final = "held"  # A transaction on this topic stays open, and its producer outlives the cluster.
+# It is not tiered, because the transaction would then hold all moments back.
 QUIET_EXTRA_S: Final = 2.0
 PROBLEMS_SHOWN: Final = 20
 SETTINGS: Final = {
@@ -114,11 +116,13 @@ class Run:
         store = open_url(str(self.archive))
         try:
             image, positions = (await read_state(store, notice=print)).image, await read_progress(store, notice=print)
+            moments = await list_moments(store)
         finally:
             await store.close()
         topics = [image.topics.get(name) for name in (*TOPICS, "_schemas", "__consumer_offsets", "__transaction_state")]
         found = [positions.get((topic.topic_id, number)) for topic in topics if topic is not None for number in topic.partitions]
-        return all(topics) and len(image.acls) >= acl_count and all(one is not None and one.complete_ms > time_ms for one in found)
+        has_moment = self.options.quiet or any(each.time_ms > time_ms for each in moments)  # A quiet cluster records no more.
+        return has_moment and all(topics) and len(image.acls) >= acl_count and all(one is not None and one.complete_ms > time_ms for one in found)
 
     def lose_cluster(self) -> tuple[Producer, float]:
         """Return a producer in the middle of a transaction, and the time before which nothing may be lost."""
@@ -127,7 +131,7 @@ class Run:
         with ExitStack() as stack:
             up = stack.enter_context(self._cluster("old", f"--nodes={options.nodes}", f"--base-port={self.port}", f"--archive={self.archive}"))
             with Admin(self.servers, timeout_s=TIMEOUT_S) as admin:
-                for topic, configs in {**TOPICS, HELD: {}}.items():
+                for topic, configs in {**TOPICS, HELD: {"remote.storage.enable": "false"}}.items():
                     admin.create_topic(topic, partitions=PARTITION_COUNT, configs=configs)
             config = {"transactional.id": HELD, "transaction.timeout.ms": 900_000, "reconnect.backoff.max.ms": 300, "log_level": 0}
             survivor = Producer({"bootstrap.servers": self.servers, **config})

@@ -9,12 +9,13 @@ from raftlog.core.tiering import owners, records
 from raftlog.core.tiering.catalog import SNAPSHOT_KEY, Catalog
 from raftlog.core.tiering.envelope import unpack
 from raftlog.local.ports import free_ports
-from raftlog.local.restore import RestoreOptions, restore_cluster
+from raftlog.local.restore import RestoreOptions, moments_of, restore_cluster
 from raftlog.slices import at_once
 from tests.restored import in_kit
 
 SAMPLE = Path(__file__).with_name("archive-1")
 MARKS = Path(__file__).with_name("archive-marks-1")  # It continues SAMPLE: a segment is marked, and a restore takes the archive over.
+MOMENTS = Path(__file__).with_name("archive-moments-1")  # Between its last two moments, records are added and deleted.
 
 
 @pytest.mark.long
@@ -26,6 +27,7 @@ def test_the_bucket_is_restored(tmp_path: Path) -> None:
     found = {each.topic: (each.source, each.start, each.end) for each in findings.partitions}
     assert found == {"_schemas": ("copy", 0, 1), "gone": ("copy", 0, 3), "orders": ("tiered", 1, 6), "prices": ("copy", 0, 3)}
     assert findings.complete_ms and not findings.losses
+    assert findings.moment_ms is None and "the archive has no moment" in str(findings.notices)
     assert {"groups": 1, "users": 1, "quotas": 1, "schemas": 1}.items() <= findings.counts.items()
     with in_kit(new) as cluster:
         assert [record.value for record in cluster.records("prices", count=3)] == [b"a", b"b", b"c"]
@@ -50,3 +52,11 @@ def test_the_link_of_a_restore_names_the_former_owner() -> None:
     paths = (max((SAMPLE / "bucket" / "raftlog" / "owners").iterdir()), MARKS / "restore.link")
     former, link = (unpack(path.name, path.read_bytes(), owners.Link, version=owners.VERSION) for path in paths)
     assert (link.returns_to, link.former_ids, link.generation) == (former.token, (former.cluster_id,), former.generation + 1)
+
+
+def test_the_moments_of_a_bucket_are_restored(tmp_path: Path) -> None:
+    *_, before_ms, after_ms = moments_of(str(MOMENTS))
+    for at, start, end in ((before_ms, 0, 3), (after_ms, 2, 4)):
+        findings = restore_cluster(RestoreOptions(archive=str(MOMENTS), directory=tmp_path, at=at, dry_run=True, verify=True)).findings
+        assert {each.topic: (each.start, each.end) for each in findings.partitions} == {"orders": (start, end), "prices": (start, end)}
+        assert (findings.moment_ms, findings.counts["groups"], findings.losses) == (at, 1, [])

@@ -243,7 +243,7 @@ def test_a_deleted_topic_that_was_restored_loses_its_note_and_keeps_its_objects(
         note = DeletedTopic(Head(cluster_id="old", stamp=Stamp(0, 1, 1), written_ms=0, is_deleted=True), cluster.newest.topics["orders"], {})
         segment = topic_folder("orders", note.topic.topic_id) + "0/segment.log"
         cluster.store.objects |= {note.key: at_once(encode_note(note)), segment: b""}
-        await asyncio.sleep(2 * PERIOD_S)
+        await asyncio.sleep(6 * PERIOD_S)
         assert (note.key in cluster.store.objects, segment in cluster.store.objects) == (False, True)
 
     virtual_time.run(main())

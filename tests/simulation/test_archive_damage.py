@@ -19,7 +19,6 @@ from raftlog.core.tiering.catalog import Catalog
 from raftlog.core.tiering.copies import COPIES, HEAD, Head
 from raftlog.core.tiering.envelope import pack, seal, unpack
 from raftlog.core.tiering.objects import MANIFEST
-from raftlog.core.tiering.owners import OWNERS
 from raftlog.core.tiering.progress import PROGRESS, Progress
 from raftlog.core.tiering.state import DELETED, STATES
 from raftlog.errors import ObjectDamaged, StoreError
@@ -57,22 +56,22 @@ async def test_a_restore_names_each_object_that_is_huge_nested_or_out_of_range(s
     scene.store.set_fault(StoreFault.DOWN, only=lambda method, _: method in ("put", "create", "delete"))
     await asyncio.sleep(1)
     objects, client = scene.store.objects, type(scene.store.client())
-    kinds = ((OWNERS, ""), (STATES, ""), (DELETED, ""), (PROGRESS, ""), (COPIES + "plain", HEAD), (COPIES + "plain", MANIFEST), (TOPIC, MANIFEST))
+    kinds = ((STATES, ""), (DELETED, ""), (PROGRESS, ""), (COPIES + "plain", HEAD), (COPIES + "plain", MANIFEST), (TOPIC, MANIFEST))
     keys = [max(key for key in objects if key.startswith(prefix) and key.endswith(suffix)) for prefix, suffix in kinds]
-    link, newest, note, progress, head, _, _ = keys
+    newest, note, progress, head, _, _ = keys
 
     async def said(key: str, content: bytes) -> str:
         with mock.patch.dict(objects, {key: content}):
             try:
-                survey = await surveyed(scene, tmp_path)
+                survey = await surveyed(scene, tmp_path, verifies=True)
             except StoreError as error:
                 return str(error)
-        return " ".join([*survey.losses, *survey.notices])
+        return " ".join([*survey.losses, *survey.notices, *(notice for each in survey.all() for notice in each.notices)])
 
     with mock.patch.object(client, "size", return_value=2**32):
         for key in keys:
             assert f"{key} in the archive is damaged: it has {2**32} bytes" in await said(key, bytes(FIRST_BYTES))
-    for key in (link, progress, head):
+    for key in (progress, head):
         assert f"{key} in the archive is damaged" in await said(key, seal(NESTED, version=1))
     for key in (newest, note):
         assert f"{key} in the archive can't be read" in await said(key, seal(zlib.compress(struct.pack(">I", len(NESTED)) + NESTED), version=1))

@@ -10,6 +10,7 @@ import pytest
 from msgspec.structs import replace
 
 from raftlog.broker.tiering.checks import CHECK_INTERVALS
+from raftlog.broker.tiering.history import History
 from raftlog.core.tiering.copies import COPIES, HEAD
 from raftlog.core.tiering.progress import PROGRESS
 from raftlog.core.tiering.records import SegmentUpdated
@@ -49,7 +50,7 @@ async def test_a_removal_under_way_waits_for_the_copy_when_tiering_is_switched_o
     await scene.configure(**OFF)
     hold_copies(scene)
     await asyncio.sleep(SETTLED_S)
-    assert records_of(await backup_of(scene)) == scene.written[3:]
+    assert records_of(await backup_of(scene)) == scene.written  # No moment has the deletion.
 
 
 @pytest.mark.parametrize("is_committed", [True, False])
@@ -94,7 +95,10 @@ async def test_a_leader_that_has_missed_that_tiering_is_on_again_deletes_nothing
     number = (await claim.confirm()).number
     while (await claim.confirm()).number == number:  # noqa: ASYNC110 - Just after a renewal, the claim needs no new metadata.
         await asyncio.sleep(0.1)
-    with mock.patch.object(scene.cluster.nodes[2].metadata, "may_follow", return_value=False):
+    with (
+        mock.patch.object(scene.cluster.nodes[2].metadata, "may_follow", return_value=False),
+        mock.patch.object(History, "needs_segments", return_value=False),
+    ):
         await scene.configure(**ON)
         await scene.until(lambda: scene.log(3).log_start_offset >= 6)
         scene.store.set_fault(None)

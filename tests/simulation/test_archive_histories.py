@@ -195,11 +195,11 @@ async def test_a_whole_copy_makes_up_for_damaged_segments(scene: Scene, suffix: 
     for number in numbers:
         scene.store.objects[scene.keys(suffix)[number]] = b""
     backup = await backup_of(scene)
-    is_end_unknown = suffix == ".rsm-manifest" and 2 in numbers  # The last segment may be longer than the copy.
-    assert (records_of(backup), bool(backup.losses)) == (scene.written, is_end_unknown)
+    assert (records_of(backup), backup.losses) == (scene.written, [])
     await scene.write(1)
     await scene.until_uploaded()
-    assert (await backup_of(scene)).losses
+    backup = await backup_of(scene)
+    assert (records_of(backup), backup.losses) == (scene.written, [])
 
 
 @on_stage()

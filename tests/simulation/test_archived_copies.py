@@ -17,8 +17,9 @@ from raftlog.core.tiering.status import PartitionStatus
 from raftlog.ids import TRANSACTION_STATE_TOPIC, TopicPartition
 from raftlog.protocol.batches import Record, encode_batch
 from raftlog.protocol.messages import ApiKey
+from raftlog.restore.sources import read_whole
 from raftlog.slices import at_once
-from raftlog.storage.archived_copies import list_copies, read_batches, read_head, read_progress
+from raftlog.storage.archived_copies import list_copies, read_head, read_progress
 from raftlog.storage.cleaning import LogCleaning
 from raftlog.testing.simulation.memory_store import StoreFault
 from tests.seeds import seeds
@@ -57,7 +58,8 @@ async def restored(scene: Scene) -> list[tuple[int, bytes | None]]:
     store = scene.store.client()
     ((name, listing),) = [each for each in (await list_copies(store)).items() if each[0].topic == TOPIC]
     head = await read_head(store, name, listing, notice=pytest.fail)
-    content = b"".join([part async for part in read_batches(store, name, head)])
+    parts = [part for piece in head.pieces async for part in read_whole(store, copy_key(name, piece.stamp), piece.size_bytes)]
+    content = b"".join(batch.content for part in parts for batch in part)
     return [(record.offset, record.value) for record in seen_in(content)[0] if record.offset >= head.start_offset]
 
 

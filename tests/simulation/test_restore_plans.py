@@ -11,13 +11,13 @@ import pytest
 
 from raftlog.broker.tiering import copy as copying
 from raftlog.core.tiering.copies import COPIES
+from raftlog.core.tiering.moments import MOMENTS
 from raftlog.core.tiering.progress import PROGRESS
 from raftlog.core.tiering.state import DELETED, STATES
 from raftlog.ids import GROUP_METADATA_TOPIC, REMOTE_METADATA_TOPIC
 from raftlog.protocol.batches import Record, decode_records, encode_batch
 from raftlog.protocol.messages import ApiKey
 from raftlog.restore.expiry import expired_topics, expiry_notices, keeping_all
-from raftlog.restore.groups import MovedGroup
 from raftlog.restore.metadata import NewTopic
 from raftlog.restore.plan import Plan, make_plan
 from raftlog.restore.report import Findings, findings_of
@@ -32,8 +32,8 @@ WRITES = ("put", "create")
 HOUR_MS, DAY_MS = 3_600_000, 86_400_000
 
 
-async def surveyed(scene: Scene, folder: Path, *deleted: str) -> Survey:
-    settings, selection = scene.cluster.nodes[1].settings, Selection(deleted=deleted)
+async def surveyed(scene: Scene, folder: Path, *deleted: str, verifies: bool = False) -> Survey:
+    settings, selection = scene.cluster.nodes[1].settings, Selection(deleted=deleted, verifies=verifies)
     return await Surveyor(scene.store.client(), folder, selection, settings, node_count=1, keeps_all=True, on_progress=lambda _: None).survey()
 
 
@@ -62,7 +62,9 @@ async def test_a_group_does_not_keep_its_offset_for_the_next_topic_of_that_name(
     await scene.create()
     await scene.write(3)
     await asyncio.sleep(INTERVAL_S)
-    assert (await planned(scene, tmp_path))[1].moved_groups == [MovedGroup("g", TOPIC, 0, 2, 0, "recreated")]
+    _, findings = await planned(scene, tmp_path)
+    assert (findings.moved_groups, findings.partitions[0].end) == ([], 2)
+    assert "events was deleted after the moment, so it is restored, in place of the later one with that name" in findings.notices
     scene.store.set_fault(None)
     await commit(scene, 1)
     await asyncio.sleep(3 * INTERVAL_S)
@@ -83,13 +85,11 @@ async def test_segments_count_until_the_first_copy_has_caught_up(scene: Scene, t
         await asyncio.sleep(2 * INTERVAL_S)
     assert newest(scene).end_offset < 9
     _, findings = await planned(scene, tmp_path)
-    assert [(each.source, each.start, each.end) for each in findings.partitions] == [("tiered", 1, 9)] and not findings.losses
-    assert any("gets remote.storage.enable=true" in notice for notice in findings.notices)
-    assert findings.moved_groups == [MovedGroup("g", TOPIC, 0, 0, 1, "start")]
+    assert [(each.source, each.start, each.end) for each in findings.partitions] == [("tiered", 0, 9)] and not findings.losses
     await scene.configure(cleanup_policy="compact")
     await asyncio.sleep(INTERVAL_S)
     _, findings = await planned(scene, tmp_path)
-    assert "only its segments reach offset 8" in findings.losses[0] and len(findings.unused_segments) == len(scene.segments()) > 0
+    assert (findings.partitions[0].end, findings.losses) == (9, []) and len(findings.unused_segments) == len(scene.segments()) > 0
 
 
 @on_stage()
@@ -124,10 +124,10 @@ async def test_partitions_without_a_time_are_named(scene: Scene, tmp_path: Path)
     await asyncio.sleep(INTERVAL_S)
     scene.store.set_fault(StoreFault.DOWN, only=lambda method, _: method in WRITES)
     await asyncio.sleep(1)
-    for key in [key for key in scene.store.objects if key.startswith(PROGRESS)]:
+    for key in [key for key in scene.store.objects if key.startswith((PROGRESS, MOMENTS))]:
         del scene.store.objects[key]
     _, findings = await planned(scene, tmp_path)
-    assert findings.complete_ms is None and "1 partition, such as events-1. The others are complete until 20" in findings.notices[0]
+    assert findings.complete_ms is None and "1 partition, such as events-1. The others are complete until 20" in str(findings.notices)
 
 
 async def write_aged(scene: Scene, *ages_ms: int) -> None:
@@ -209,13 +209,15 @@ async def test_a_partition_whose_uploads_stopped_long_before_the_loss_is_named(s
     await scene.create()
     await scene.write(2)
     await asyncio.sleep(INTERVAL_S)
-    assert not (await planned(scene, tmp_path))[1].notices
+    assert "long before" not in str((await planned(scene, tmp_path))[1].notices)
     await asyncio.sleep(62)
-    assert "stopped long before the loss: events-0 lacks 2 offsets of the last 1m" in (await planned(scene, tmp_path))[1].notices[0]
+    assert "stopped long before the loss: events-0 lacks 2 offsets of the last 1m" in str((await planned(scene, tmp_path))[1].notices)
     await scene.cluster.stop(1)
     await scene.start(1)
     await asyncio.sleep(3 * INTERVAL_S)
-    assert "none of the records that the brokers reported for 1 partition, such as events-0" in (await planned(scene, tmp_path))[1].notices[0]
+    for key in [key for key in scene.store.objects if key.startswith(MOMENTS)]:
+        del scene.store.objects[key]
+    assert "none of the records that the brokers reported for 1 partition, such as events-0" in str((await planned(scene, tmp_path))[1].notices)
 
 
 @pytest.mark.parametrize("failing", [STATES, DELETED])

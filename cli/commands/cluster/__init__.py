@@ -2,6 +2,7 @@
 
 command.py        show and unregister brokers; log_dirs.py shows their disks, features.py the feature levels
 scrub.py          let the brokers check and repair their files
+archive.py        archive everything now, or make room in the archive
 add.py            prepare a node for a running cluster
 rebalance.py      distribute the partitions evenly; it prints with ../../moves.py
 decommission.py   empty a broker and unregister it, or replace a lost one

@@ -8,9 +8,10 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
-from raftlog.client.errors import Interrupted
+from raftlog.client.errors import Interrupted, InvalidArgument
 from raftlog.client.progress import Progress
 from raftlog.text.display import counted, duration_text, iso_time
+from raftlog.text.times import parse_time
 
 from ...command import CommandSession, command
 from ...exits import EXIT_FAILED, EXIT_OK
@@ -19,7 +20,8 @@ from ...terminal.output import StatusLine, print_json, print_pairs, print_rows, 
 from .options import DIRECTORY_DEFAULT, NODES_MAX, DirectoryOption
 
 if TYPE_CHECKING:
-    from raftlog.local.restore import Restore
+    from raftlog.local.restore import Restore, RestoreOptions
+    from raftlog.restore.moments import At
 
 OF_PARTITIONS: Final = ("present", "missing", "unknown")  # The fields of a torn transaction.
 
@@ -28,6 +30,7 @@ def register(app: typer.Typer) -> None:
     examples = (
         "restore s3://bucket/shop --dir new",
         "restore /mnt/archive --dry-run",
+        "restore /mnt/archive --at -2h --read-only --dir before --base-port 19092",
         "restore /mnt/archive --dir rehearsal --read-only --nodes 1 --base-port 19092 --deleted orders",
     )
     command(app, "restore", *examples, is_local=True)(restore)
@@ -62,6 +65,17 @@ def restore(
     deleted: Annotated[
         list[str] | None, typer.Option("--deleted", metavar="TOPIC", help="Also restore this deleted topic, by name or id. Can be repeated.")
     ] = None,
+    lists: Annotated[bool, typer.Option("--list", help="Only list the moments that can be restored.")] = False,
+    at: Annotated[
+        str | None,
+        typer.Option("--at", metavar="TIME", help="Cut all partitions at the newest moment before this time, such as -2h, or at `latest`."),
+    ] = None,
+    download: Annotated[
+        bool, typer.Option("--download", help="Download tiered records, too. The new cluster has no archive, and this one stays as it is.")
+    ] = False,
+    verify: Annotated[
+        bool, typer.Option("--verify", help="Read all tiered records, and check them. Otherwise only their sizes are checked.")
+    ] = False,
     read_only: Annotated[bool, typer.Option("--read-only", help="Rehearse: the archive stays with its cluster, and is never written to.")] = False,
     accept_loss: Annotated[bool, typer.Option("--accept-loss", help="Restore what is left if objects are missing or damaged.")] = False,
     keep_expired: Annotated[
@@ -74,11 +88,14 @@ def restore(
 ) -> int:
     """Make a new cluster from an archive, in an empty directory. Start it with `raftlog up`.
 
+    Groups and deletions return to the archive's newest moment, so no group skips input. Later records are kept, unless --at is given.
     It has the topics, configs, groups, users, ACLs, quotas and schemas of the archive. Tiered records stay there, the others are downloaded.
     The new cluster takes the archive over: the former one can neither upload nor delete any more. An interrupted restore can be repeated.
     """
     from raftlog.local.restore import RestoreOptions, restore_cluster
 
+    if lists:
+        return show_moments(session, archive, parse_pairs(overrides, "--set"))
     options = RestoreOptions(
         archive=archive,
         directory=directory,
@@ -93,6 +110,9 @@ def restore(
         settings=parse_pairs(overrides, "--set"),
         topics=topics or (),
         deleted=deleted or (),
+        at=parse_at(at),
+        download=download,
+        verify=verify,
         read_only=read_only,
         accept_loss=accept_loss,
         keep_expired=keep_expired,
@@ -118,12 +138,37 @@ def restore(
     finally:
         status.clear()
     if session.as_json:
-        own = {"cluster_id": result.cluster_id, "read_only": read_only, "secure": result.is_secure, "start": result.start_commands}
+        own = {"cluster_id": result.cluster_id, "read_only": not options.takes_over, "secure": result.is_secure, "start": result.start_commands}
         print_json(own | asdict(result.findings) | {"torn_transactions": torn_rows(result)})
     else:
         show_findings(result)
-        show_next_steps(result, is_for_machines=voters is not None, read_only=read_only)
+        show_next_steps(result, options)
     return EXIT_FAILED if result.needs_choice or (result.findings.losses and not accept_loss) else EXIT_OK
+
+
+def parse_at(text: str | None) -> At:
+    from raftlog.restore.moments import LATEST
+
+    if text is None:
+        return None
+    try:
+        return LATEST if text == LATEST else parse_time(text)
+    except ValueError as error:
+        raise InvalidArgument(f"--at: {error}") from None
+
+
+def show_moments(session: CommandSession, archive: str, settings: dict[str, str]) -> int:
+    from raftlog.local.restore import moments_of
+
+    times_ms = moments_of(archive, settings, on_progress=lambda progress: print_warning(progress.text))
+    rows = [{"moment": iso_time(time_ms), "moment_ms": time_ms} for time_ms in times_ms]
+    if session.as_json:
+        print_json(rows)
+    elif rows:
+        print_rows(("moment",), rows)
+    else:
+        print_text("the archive has no moment: it is new, or not all brokers of its cluster were upgraded")
+    return EXIT_OK
 
 
 def torn_rows(result: Restore) -> list[dict[str, Any]]:
@@ -155,19 +200,27 @@ def show_findings(result: Restore) -> None:
             print_rows(columns, rows)
             print_text()
     found = ", ".join(counted(count, "ACL" if name == "acls" else name.removesuffix("s")) for name, count in findings.counts.items())
-    times = {"metadata_of": time_text(findings.metadata_ms), "complete_until": time_text(findings.complete_ms)}
+    times = {
+        "moment": time_text(findings.moment_ms) or "none",
+        "metadata_of": time_text(findings.metadata_ms),
+        "complete_until": time_text(findings.complete_ms),
+    }
     print_pairs({"former_cluster": findings.former_cluster_id, **times, "found": found})
     for line in (*(f"lost: {loss}" for loss in findings.losses), *(f"note: {notice}" for notice in findings.notices)):
         print_text(line)
 
 
-def show_next_steps(result: Restore, *, is_for_machines: bool, read_only: bool) -> None:
+def show_next_steps(result: Restore, options: RestoreOptions) -> None:
+    is_for_machines = options.voters is not None
     print_text()
     if result.cluster_id is None:
         needs = ["--accept-loss"] * bool(result.findings.losses) + ["--keep-expired or --drop-expired"] * result.needs_choice
         print_text("nothing was changed" + (f"; a restore would need {', and '.join(needs)}" if needs else ""))
         return
-    print_text(f"restored as the cluster {result.cluster_id}, which {'only reads' if read_only else 'has taken over'} the archive")
+    relation = "has taken over" if options.takes_over else "only reads"
+    if options.download:
+        relation = "does not use"
+    print_text(f"restored as the cluster {result.cluster_id}, which {relation} the archive")
     if is_for_machines:
         print_text("Move the directory of each node to its machine. It may have another path there. Then start all nodes:")
     for line in result.start_commands:

@@ -14,7 +14,7 @@ from raftlog.text.shell import shell_command
 
 from ...command import CommandSession, command
 from ...exits import EXIT_FAILED, EXIT_OK
-from ...terminal.output import print_json, print_rows, print_text
+from ...terminal.output import print_json, print_rows, print_text, print_warning
 from .options import DIRECTORY_DEFAULT, DirectoryOption
 from .up_view import summary_line
 
@@ -33,10 +33,12 @@ def status(session: CommandSession, directory: DirectoryOption = DIRECTORY_DEFAU
         return EXIT_FAILED
     found = cluster_status(directory)
     rows, view = [asdict(node) for node in found.nodes], found.view
+    warning = None if view is None else view.archive_warning
     if session.as_json:
         about = {"state": found.state, "directory": str(directory), "process": found.process, "bootstrap_servers": found.bootstrap_servers}
         partitions = {"under_replicated": view and view.under_replicated, "without_leader": view and view.leaderless}
-        print_json({**about, "services": found.services, "nodes": rows, **partitions})
+        warnings = {} if warning is None else {"warning": warning}
+        print_json({**about, "services": found.services, "nodes": rows, **partitions, **warnings})
     else:
         print_text(f"{found.state} in {directory} (process {found.process}); bootstrap servers: {found.bootstrap_servers}")
         for name, address in found.services.items():
@@ -44,4 +46,6 @@ def status(session: CommandSession, directory: DirectoryOption = DIRECTORY_DEFAU
         print_text()
         print_rows(["node", "address", "state", "quorum", "leads", "in_sync"], rows)
         print_text(f"\n{summary_line(view)}")
+        if warning is not None:
+            print_warning(f"warning: {warning}")
     return EXIT_OK if found.state == READY else EXIT_FAILED

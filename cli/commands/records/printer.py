@@ -58,6 +58,9 @@ class Printer(Events):
     def gap(self, problem: str) -> None:
         print_error(f"{problem}; continuing at the start of the partition")
 
+    def cut_off(self, problem: str) -> None:
+        print_error(f"{problem}; going back there")
+
     def warn(self, problem: str) -> None:
         print_error(problem)
 

@@ -40,9 +40,10 @@ def alter(
     ] = None,
     unset: Annotated[list[str] | None, typer.Option("--unset", "-u", metavar="NAME", help="Return a config to its default. Can be repeated.")] = None,
     validate_only: ValidateOption = False,
+    yes: YesOption = False,
 ) -> int:
     """Change the configs of topics."""
-    return change(session, [Resource(TOPIC, name) for name in names], parse_changes(config or (), unset or ()), validate_only=validate_only)
+    return change(session, [Resource(TOPIC, name) for name in names], parse_changes(config or (), unset or ()), validate_only=validate_only, yes=yes)
 
 
 @command(app, "add-partitions")

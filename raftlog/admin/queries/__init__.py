@@ -4,6 +4,7 @@ topics.py, offsets.py, configs.py, records.py    topics and their contents
 groups.py, shares.py, transactions.py            what clients are doing
 cluster.py, quorum.py, features.py, log_dirs.py  nodes
 scrubs.py                                        checks and repairs of a broker's files
+archive.py                                       the archive, and what lies there
 reassignments.py, throttles.py                   moves of replicas
 partitions.py, names.py                          parse what users name: `orders:0,2-4`, `log*`, `preparing-rebalance`
 

@@ -13,7 +13,7 @@ from raftlog.client.wire import error_of
 from raftlog.codes import ApiKey, Code
 from raftlog.ids import TopicPartition
 
-from .partitions import partitions_in, topics_with
+from .partitions import grouped, partitions_in, topics_with
 
 MAX_TIMESTAMP: Final = -3
 EARLIEST_LOCAL: Final = -4
@@ -79,6 +79,34 @@ def list_offsets(
         return {key: _error_of_leader(item.error_code) or OffsetAt(item.offset, item.timestamp) for key, item in partitions_in(answer.topics)}
 
     return brokers.ask_leaders(times, ask, leaders=leaders, retry_s=retry_s)
+
+
+class EpochEnd(NamedTuple):
+    """The latest leader epoch of a log up to the one that was asked for, and where it ends. Both are -1 if that one is too new."""
+
+    epoch: int
+    offset: int
+
+
+def epoch_ends(brokers: Brokers, epochs: Mapping[TopicPartition, int]) -> dict[TopicPartition, EpochEnd | ClientError]:
+    """Ask the leaders where these leader epochs end (KIP-320)."""
+
+    def ask(node_id: int, partitions: Sequence[TopicPartition]) -> dict[TopicPartition, EpochEnd | ClientError]:
+        def fields_of(key: TopicPartition) -> dict[str, int]:
+            return {"partition": key.partition, "current_leader_epoch": -1, "leader_epoch": epochs[key]}
+
+        topics = [
+            {"topic": name, "partitions": [fields_of(TopicPartition(name, number)) for number in numbers]}
+            for name, numbers in grouped(partitions).items()
+        ]
+        answer = brokers.ask(ApiKey.OFFSET_FOR_LEADER_EPOCH, {"replica_id": CONSUMER, "topics": topics}, node_id=node_id)
+        return {
+            TopicPartition(topic.topic, item.partition): _error_of_leader(item.error_code) or EpochEnd(item.leader_epoch, item.end_offset)
+            for topic in answer.topics
+            for item in topic.partitions
+        }
+
+    return brokers.ask_leaders(epochs, ask)
 
 
 def delete_records(brokers: Brokers, offsets: Mapping[TopicPartition, int]) -> dict[TopicPartition, int | ClientError]:

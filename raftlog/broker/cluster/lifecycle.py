@@ -293,7 +293,7 @@ class BrokerLifecycle:
             )
         if code is ErrorCode.invalid_registration and ARCHIVE_FEATURE not in features and (name := tiered_topic(self._metadata.image)):
             problem = f"the topic {name} is tiered, but broker {self._settings.node_id} has no archive.url"
-            raise RegistrationRefused(f"{problem}. Set it; `raftlog docs archive` says how to stop using an archive")
+            raise RegistrationRefused(f"{problem}. Set it; `raftlog docs archive-stores` says how to stop using an archive")
         if code is ErrorCode.duplicate_broker_registration and not self._is_duplicate:
             logger.warning("%s: this one waits until it has stopped", self._duplicate)
         self._is_duplicate = code is ErrorCode.duplicate_broker_registration

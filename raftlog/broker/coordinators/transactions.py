@@ -12,6 +12,7 @@ from raftlog.broker.cluster.producer_ids import ProducerIds
 from raftlog.broker.coordinators.partition import Decide, Reply
 from raftlog.broker.coordinators.runtime import CoordinatorRuntime
 from raftlog.broker.replication.replicas import ReplicaManager
+from raftlog.broker.transactions.commit_pause import CommitPause
 from raftlog.broker.transactions.markers import MarkerSender
 from raftlog.config.node import Settings
 from raftlog.core.coordinators.shard import Outcome
@@ -20,7 +21,7 @@ from raftlog.core.coordinators.transactions.shard import NEW_ID_NEEDED, Transact
 from raftlog.core.coordinators.transactions.transaction import Producer
 from raftlog.environment import Environment
 from raftlog.errors import ApiError, ConcurrentTransactions, ErrorCode
-from raftlog.ids import ProducerId, TopicPartition
+from raftlog.ids import TRANSACTION_STATE_TOPIC, ProducerId, TopicPartition
 
 
 class TransactionCoordinators:
@@ -37,7 +38,9 @@ class TransactionCoordinators:
         producer_ids: ProducerIds,
         markers: MarkerSender,
     ) -> None:
+        self.commit_pause = CommitPause()
         self._settings = settings
+        self._replicas = replicas
         self._metadata = metadata
         self._producer_ids = producer_ids
         self._markers = markers
@@ -62,6 +65,16 @@ class TransactionCoordinators:
     @property
     def open_count(self) -> int:
         return sum(shard.open_count for shard in self.runtime.loaded_shards())
+
+    def committing_partition(self) -> TopicPartition | None:
+        """Return a partition of this coordinator in which a commit may be under way, or None."""
+        shards = self.runtime.loaded()
+        for number, partition in self._replicas.partitions_of(TRANSACTION_STATE_TOPIC).items():
+            if partition.leading is None:
+                continue
+            if number not in shards or shards[number].committing_count or self.commit_pause.passing_count:
+                return partition.name
+        return None
 
     async def decide(self, transactional_id: str, decision: Decide[TransactionShard, Reply]) -> Reply:
         """Take a decision. If the last transaction is still ending, wait a little, so that the client need not ask again.

@@ -6,13 +6,22 @@ claim.py            which cluster may write to the archive
 keeper.py           one broker writes the cluster's metadata to the archive, and runs the next two
 renewals.py         claims the archive, and renews the claim
 deleted_topics.py   keeps deleted topics for a time, and then deletes their objects
+recorder.py         the keeper records the moments that a restore can return to
+cuts.py             each broker's part in a moment: it cuts its partitions, and uploads their records
+history.py          what the moments still need, so that it is not deleted
 requests.py         decides whether the operator's request in `archive.claim` counts
+take_losses.py      finds what `archive.claim=take` would give up
+operator_requests.py  what `raftlog cluster archive` and other commands ask for
+questions.py        works on those requests in the background
+freeing.py          makes room in a full store
 metadata_topic.py   writes `__remote_log_metadata`, and reads it into the catalog
 snapshots.py        the catalog's snapshots, on the disk and in the archive
 tier.py             how far one replica is in the archive; its local retention
 uploads.py          a leader copies ranges of its log
 pace.py             spreads the work of uploads over time
 removals.py         a leader applies the retention, and deletes the segments that nobody needs
+merges.py           a leader merges small remote segments
+successors.py       a rehearsal finds the merged segment in place of one that is gone
 checks.py           compares the catalog with the store
 copies.py           looks at each partition that this broker leads, and gives their copies turns
 led.py              how one such partition gets into the archive, and how far it is there

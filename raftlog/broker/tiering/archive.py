@@ -8,6 +8,7 @@ from collections.abc import AsyncIterable, AsyncIterator, Sequence
 from typing import Final
 
 from raftlog.broker.tiering.claim import Claim, Refused
+from raftlog.broker.tiering.history import History
 from raftlog.broker.tiering.metadata_topic import MetadataTopic
 from raftlog.broker.tiering.pace import Pace
 from raftlog.broker.tiering.unexpected import UnexpectedErrors
@@ -18,7 +19,7 @@ from raftlog.core.tiering.objects import INDEXES, LOG, MANIFEST, encode_objects
 from raftlog.core.tiering.segments import RemoteName
 from raftlog.core.tiering.status import Traffic
 from raftlog.environment import Buffer, Environment, ObjectStore
-from raftlog.errors import CorruptMessage, StoreError
+from raftlog.errors import CorruptMessage, StoreError, StoreFull
 from raftlog.storage.extracts import Extract
 
 PARTITIONS_PER_SLICE: Final = 50
@@ -33,7 +34,14 @@ class Archive:
     """`problems` has the last error of each work that has not succeeded since."""
 
     def __init__(
-        self, environment: Environment, settings: Settings, store: ObjectStore, claim: Claim, topic: MetadataTopic, unexpected: UnexpectedErrors
+        self,
+        environment: Environment,
+        settings: Settings,
+        store: ObjectStore,
+        claim: Claim,
+        topic: MetadataTopic,
+        history: History,
+        unexpected: UnexpectedErrors,
     ) -> None:
         self.clock = environment.clock
         self.random = environment.random
@@ -41,14 +49,17 @@ class Archive:
         self.store = store
         self.claim = claim
         self.topic = topic
+        self.history = history
         self.unexpected = unexpected
         self.copies, self.fetches, self.deletes = Traffic(), Traffic(), Traffic()
         self.problems: dict[str, str] = {}
         self.is_leaving = False  # This broker's stop has begun. Others may stop, too, so failures are no errors.
         self.is_stopping = False  # Records do not wait for the interval any more.
+        self.ordered_ms = 0  # The wall time of the last `raftlog cluster archive`.
         self.looked_generation = 0  # The claim's `generation_min` before the last look at all tiered replicas.
         self.pace = Pace(self.clock, lambda: self.is_stopping)
         self._refused: set[str] = set()
+        self._without_room: set[str] = set()
         self._copy_throttle = Throttle(settings.remote_log_manager_copy_max_bytes_per_second, now_ms=self.clock.monotonic_ms())
         self._fetch_throttle = Throttle(settings.remote_log_manager_fetch_max_bytes_per_second, now_ms=self.clock.monotonic_ms())
 
@@ -68,9 +79,18 @@ class Archive:
         return self._refused & self.problems.keys()
 
     @property
+    def work_without_room(self) -> set[str]:
+        """The work in `problems` that fails because the store is full."""
+        return self._without_room & self.problems.keys()
+
+    @property
     def is_claimed(self) -> bool:
         """True if the store has confirmed the claim since this broker's start and the last `archive.claim`, and does not refuse it now."""
         return self.claim.is_current and not self.refused_work
+
+    def is_ordered(self, since_ms: int) -> bool:
+        """Return True if `raftlog cluster archive` has asked for what waits since this wall time."""
+        return since_ms < self.ordered_ms <= self.clock.wall_ms()
 
     def retry_ms(self, failure_count: int) -> int:
         """Return the monotonic time of the next attempt after so many failures in a row."""
@@ -92,6 +112,10 @@ class Archive:
             logger.log(logging.INFO if self.is_leaving else logging.ERROR, "%s failed, and is tried again: %s", work, error)
         self.problems[work] = str(error)
         (self._refused.add if isinstance(error, Refused) else self._refused.discard)(work)
+        if isinstance(error, StoreFull):
+            self._without_room.add(work)
+        else:
+            self._without_room.discard(work)
 
     def succeeded(self, work: str) -> None:
         if self.problems.pop(work, None) is not None:

@@ -11,7 +11,7 @@ from raftlog.broker.tiering.archive import Archive
 from raftlog.broker.tiering.tier import Tier
 from raftlog.core.metadata.entities import EMPTY
 from raftlog.core.tiering.objects import INDEXES, LOG, MANIFEST, Manifest, key_of, topic_folder
-from raftlog.core.tiering.owners import RUN_TAKE
+from raftlog.core.tiering.owners import PREVIEW, RUN_TAKE
 from raftlog.core.tiering.segments import RemoteName, RemotePartition, RemoteSegment, SegmentState
 from raftlog.errors import ObjectDamaged, ObjectMissing, StoreError
 from raftlog.storage.stores.limits import MANIFEST_BYTES_MAX, get_limited
@@ -74,7 +74,7 @@ async def require_all(archive: Archive, name: RemoteName, segments: Sequence[Rem
     """Raise Incomplete if the store lacks one of these segments, unless it was deleted meanwhile."""
     for segment in segments:
         if await lacking(archive, name, [segment]) and (await archive.topic.sync()).of(name).state_of(segment.id) is SegmentState.COPY_FINISHED:
-            advice = f"Put them back, or {RUN_TAKE} to upload the records again that are still on the disks"
+            advice = f"Put them back, or {RUN_TAKE} to upload the records again that are still on the disks. {PREVIEW}"
             raise Incomplete(f"the archive lacks objects of {key_of(name, segment)}, or they are damaged. {advice}")
 
 

@@ -121,6 +121,14 @@ class Claim:
             finally:
                 asked.set_result(result)
 
+    async def require_own(self) -> None:
+        """Raise StoreError if a cluster that has had the archive finds it missing, or another's.
+
+        Unlike `confirm`, this does not wait for the first claim or for a renewal.
+        """
+        if has_claimed(tokens_of(self._metadata.image)) and not self._settings.archive_read_only:
+            await self.own_link(must_be_witnessed=False)
+
     def is_witnessed(self, link: Link) -> bool:
         """Return True if this cluster has renewed its claim with this link since this broker has registered."""
         image = self._metadata.image

@@ -130,6 +130,12 @@ class Copies:
 
     # --- Working ---
 
+    def hurry(self, copy: Copy, end_offset: Offset) -> None:
+        """Upload the records below an offset without waiting for the interval."""
+        if copy not in self._busy:
+            copy.is_urgent |= copy.led.copied_end < end_offset
+            self._begin(copy)
+
     def _begin(self, copy: Copy) -> None:
         """Begin what is due, unless it is under way, or has failed a moment ago."""
         if self._archive.settings.archive_read_only or copy in self._busy:

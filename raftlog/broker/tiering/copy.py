@@ -7,8 +7,8 @@ pieces there are two rules. No head is written before the copy has reached the h
 replace the missing ones lie below it. And if compaction may have removed a tombstone or a marker since the earlier pieces were read, the
 log is copied again from its start: a renewal.
 
-An object is deleted only if it is older than a head that has been in the store for the grace time, and if that head does not name it.
-So a former leader never deletes what its successor has written, and a restore that has read a head finds its pieces.
+An object is deleted only if it is older than the head of the oldest moment, if that head does not name it, and if that has been so for
+the grace time. So a former leader never deletes what its successor has written, and a restore that has read a head finds its pieces.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from raftlog.core.log.producers import ProducerStates
 from raftlog.core.tiering.copies import HEAD, Head, Listing, Piece, Stamp, Stray, copy_key, head_stamps, unmerged_count
 from raftlog.core.tiering.objects import LOG
 from raftlog.core.tiering.owners import Link
-from raftlog.errors import ObjectDamaged, StoreError
+from raftlog.errors import ObjectDamaged, ObjectMissing, StoreError
 from raftlog.ids import INTERNAL_TOPICS, Offset
 from raftlog.storage.archived_copies import get_head, list_copy
 from raftlog.storage.extracts import Extract, RangeChanged, content_of, extract
@@ -39,6 +39,7 @@ PIECE_BYTES: Final = 64 * 2**20  # So many new bytes do not wait for the interva
 GRACE_INTERVALS: Final = 3
 RENEWAL_INTERVALS: Final = 288  # What compaction has removed leaves the copy within this time: a day by default.
 STRAYS_MAX: Final = 10
+NO_STAMP: Final = Stamp(0, 0, 0)  # No object is older.
 KEYS_PER_STEP: Final = 1000
 CHECKS_PER_STEP: Final = 10  # Remote segments. Each takes three requests, while other copies may wait for the turn.
 
@@ -97,7 +98,8 @@ class Copy:
         self._draft: _Draft | None = None
         self._purge_count: int | None = None  # As in a draft, for the head.
         self._size_bytes = self._changes = self._written_ms = 0
-        self._sweep: tuple[Head, int] | None = None  # A head, and the monotonic time from which on the objects before it may go.
+        self._sweep: tuple[Stamp, int] | None = None  # A head, and the monotonic time from which on the objects before it may go.
+        self._swept: Stamp | None = None  # The last head before which nothing needless is left.
         self._removal_ms: int | None = None  # The monotonic time from which on the whole copy may go.
         self._removal_end: Offset = 0  # The remote segments must reach it for that.
         self._checked_end: Offset = 0  # So far the store has shown them since that time.
@@ -121,6 +123,18 @@ class Copy:
         return offset <= max(self.led.partition.log.log_start_offset, self.led.copied_end if is_usable else 0)
 
     @property
+    def newest_stamp(self) -> Stamp | None:
+        """The stamp of the newest head in the store, as far as is known."""
+        return self._newest
+
+    def unrecorded_head_ms(self) -> int:
+        """Return for how long the newest head has been waiting for a moment. The older heads stay until one has it."""
+        recorded = self.led.recorded
+        if not self._generation or self._newest == (None if recorded is None else recorded.head):
+            return 0
+        return max(1, self._archive.clock.monotonic_ms() - self._written_ms)
+
+    @property
     def is_large(self) -> bool:
         """True if the next piece is large."""
         return self._draft is not None and self.led.bytes_from(self._draft.end_offset) > SMALL_BYTES
@@ -142,7 +156,9 @@ class Copy:
             return True  # Other uploads wait for a head of this leader.
         if (end_offset := led.copied_end) < led.partition.high_watermark:
             since_ms = led.committed.since_ms(end_offset)
-            return self.is_urgent or since_ms is None or not 0 <= clock.wall_ms() - since_ms < due_ms or led.bytes_from(end_offset) >= PIECE_BYTES
+            if since_ms is None or self._archive.is_ordered(since_ms):
+                return True
+            return self.is_urgent or not 0 <= clock.wall_ms() - since_ms < due_ms or led.bytes_from(end_offset) >= PIECE_BYTES
         if head is None or clock.monotonic_ms() - self._written_ms < due_ms:
             return False
         return head.start_offset < led.partition.log.log_start_offset or self._is_outdated(head) or self._kept_strays() != self.strays
@@ -166,6 +182,12 @@ class Copy:
         return self._archive.clock.monotonic_ms() + GRACE_INTERVALS * self._archive.settings.archive_interval_ms
 
     def _is_sweep_due(self) -> bool:
+        """Schemas are checked regularly even if they do not change, because other uploads wait while their copy is damaged."""
+        led = self.led
+        if self._sweep is None and led.head is not None:
+            first = self._archive.history.first_needed_head(led.name, led.head.stamp)
+            if led.has_schemas or first not in (None, self._swept):
+                self._sweep = (first or NO_STAMP, self._grace_end_ms())
         return self._sweep is not None and self._sweep[1] <= self._archive.clock.monotonic_ms() and self.led.is_sure
 
     def _is_removal_due(self) -> bool:
@@ -175,7 +197,8 @@ class Copy:
             self._removal_end = led.copied_end
         elif self._removal_ms is None:  # Older heads may be of use, and their ends are unknown.
             self._removal_end = led.partition.last_stable_offset
-        if not self._has_objects or self._kept_strays() or not self._is_replaced(self._removal_end):
+        is_kept = bool(self._kept_strays()) or self._archive.history.needs_copy(led.name, self._newest)
+        if not self._has_objects or is_kept or not self._is_replaced(self._removal_end):
             self._removal_ms = None
             return False
         if self._removal_ms is None:
@@ -273,16 +296,15 @@ class Copy:
             logger.warning("copying %s to the archive again: %s is missing or incomplete", led.name, copy_key(led.name, piece.stamp) + LOG)
         elif head.stamp.generation == self._generation and head.start_offset <= log.log_start_offset:  # A former leader may have had less on disk.
             self._changes, named = log.segments.changes, set(head.named())
-            self._accept(head, needs_sweep=any(stamp not in named for stamp, _ in listing))
+            self._accept(head)
+            if all(stamp in named for stamp, _ in listing):
+                self._swept = head.stamp
         else:
             self._needed_end = head.end_offset  # A new leader's high watermark may be lower.
 
-    def _accept(self, head: Head, *, needs_sweep: bool) -> None:
-        """Schemas are checked regularly even if they do not change, because other uploads wait while their copy is damaged."""
+    def _accept(self, head: Head) -> None:
         self.led.head, self.strays, self._size_bytes = head, head.strays, head.size_bytes
         self._newest, self._has_objects, self._written_ms = head.stamp, True, self._archive.clock.monotonic_ms()
-        if self._sweep is None and (needs_sweep or self.led.has_schemas):
-            self._sweep = (head, self._grace_end_ms())
 
     def _plan(self) -> _Draft:
         head = self.led.head
@@ -388,7 +410,7 @@ class Copy:
         )
         await archive.put_checked(copy_key(led.name, head.stamp) + HEAD, head.encode())
         self._draft, self._purge_count = None, draft.purge_count
-        self._accept(head, needs_sweep=True)
+        self._accept(head)
 
     async def _check_segments(self) -> None:
         """Look in the store for the next remote segments that replace the copy. If the catalog has a gap, the grace time begins again."""
@@ -415,10 +437,19 @@ class Copy:
             self._forget()
             await self._delete([each for each in listing if each[0] < end], generation, lambda: self._is_replaced(end_offset))
         elif self._sweep is not None and head is not None:
-            old = self._sweep[0]
-            named = {*old.named(), *head.named()}
-            await self._delete([each for each in listing if each[0] < old.stamp and each[0] not in named], self._generation)
-            self._sweep = None if old is head and not led.has_schemas else (head, self._grace_end_ms())
+            first = self._sweep[0]
+            older = [each for each in listing if each[0] < first]
+            if older and (named := await self._named_by(first, head)) is not None:
+                await self._delete([each for each in older if each[0] not in named], self._generation)
+            self._sweep, self._swept = None, first
+
+    async def _named_by(self, first: Stamp, newest: Head) -> set[Stamp] | None:
+        """Return the objects that two heads need. Those between them need no other older ones. Return None if the first can't be read."""
+        try:
+            oldest = newest if first == newest.stamp else await get_head(self._archive.store, self.led.name, first)
+        except (ObjectDamaged, ObjectMissing):
+            return None  # A restore finds its pieces without it, so they all stay.
+        return {*oldest.named(), *newest.named()}
 
     async def _delete(self, objects: list[tuple[Stamp, str]], generation: int, is_allowed: Callable[[], bool] = lambda: True) -> None:
         """The heads go first, so that each head that is left has its pieces."""

@@ -38,6 +38,7 @@ REMEMBERED_MAX: Final = 10_000  # Further deleted topics that were in no state k
 NOTES_AT_ONCE: Final = 8
 KEYS_PER_STEP: Final = 1000
 ITEMS_PER_SLICE: Final = 500
+ROUNDS_PER_QUIET_LOOK: Final = 5  # While there is no note and no new state.
 ROUNDS_PER_LISTING: Final = 60  # All copies are listed only so seldom: once an hour by default.
 
 logger = logging.getLogger(__name__)
@@ -47,12 +48,14 @@ class DeletedTopics:
     """`written` returns the last state that this broker has written, or None if it is not the keeper."""
 
     def __init__(self, archive: Archive, removals: Removals, metadata: MetadataFollower, written: Callable[[], State | None]) -> None:
+        self.noted_offset = 0  # The highest metadata offset in this broker's notes. Only a moment from there on lets a topic go.
         self._archive = archive
         self._removals = removals
         self._metadata = metadata
         self._written = written
         self._last_seen: dict[TopicId, tuple[Topic, Mapping[str, str]]] = {}  # Topics that were deleted, and have no note yet.
         self._notes: dict[str, DeletedTopic] = {}  # Those that were read, by their keys.
+        self._quiet_state: State | None = None  # The state of the last look, if that found no deleted topic.
 
     # --- Notes ---
 
@@ -118,6 +121,8 @@ class DeletedTopics:
         content = await in_slices(encode_note(note))
         await self._archive.claim.confirm()
         await self._archive.put_checked(note.key, content)
+        if note.head.stamp.generation == self._archive.claim.generation:
+            self.noted_offset = max(self.noted_offset, note.head.stamp.offset)
 
     # --- Deleting ---
 
@@ -126,7 +131,9 @@ class DeletedTopics:
         while True:
             await archive.clock.sleep_ms(period_ms(archive.settings))
             try:
-                if (state := self._written()) is not None:
+                state = self._written()
+                is_quiet = state is self._quiet_state and round_count % ROUNDS_PER_QUIET_LOOK > 0
+                if state is not None and not is_quiet:
                     await self._look_at_all(state, lists_copies=round_count % ROUNDS_PER_LISTING == 0)
                 round_count, failure_count = 0 if state is None else round_count + 1, 0
                 archive.succeeded(PURGING)
@@ -152,6 +159,7 @@ class DeletedTopics:
                 await self._put(
                     DeletedTopic(replace(state.head, is_deleted=True, written_ms=archive.clock.wall_ms()), Topic(name, topic_id, {}), EMPTY)
                 )
+        self._quiet_state = None if keys or unnoted else state
         known, self._notes, problem = self._notes, {}, None
         for count, (topic_id, own_keys) in enumerate(keys.items(), 1):
             try:
@@ -185,6 +193,8 @@ class DeletedTopics:
             return  # The state that belongs to it may not be written yet.
         if topic.topic_id in state.image.topic_names:  # It was restored.
             await self._delete(keys)
+        elif archive.history.needs_topic(note.head.stamp):
+            return
         elif note.head.is_deleted and 0 <= retention_ms <= archive.clock.trusted_wall_ms() - note.head.written_ms:
             await self._purge(note, keys, tiered)
 

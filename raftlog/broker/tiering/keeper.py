@@ -23,10 +23,11 @@ from raftlog.broker.tiering.uploads import DUE_SHARE
 from raftlog.core.metadata.entities import EMPTY
 from raftlog.core.metadata.image import MetadataDelta, MetadataImage
 from raftlog.core.tiering.envelope import NewerFormat
-from raftlog.core.tiering.owners import ALL_BROKERS
+from raftlog.core.tiering.moments import has_moments
+from raftlog.core.tiering.owners import ALL_BROKERS, Link
 from raftlog.core.tiering.state import Head, Stamp, State, carried_settings, encode_state, is_archived, state_key, state_stamp
 from raftlog.errors import ObjectDamaged, StorageError, StoreError
-from raftlog.ids import NO_NODE
+from raftlog.ids import NO_NODE, Offset
 from raftlog.slices import in_slices
 from raftlog.storage.archived_cluster import read_state, state_keys
 
@@ -67,6 +68,11 @@ class Keeper:
         return None if self._written is None else self._written.head.written_ms
 
     @property
+    def urgent_offset(self) -> Offset:
+        """The offset of the last change of the metadata that a moment should have."""
+        return max(self._urgent_offset, self._deleted.noted_offset)
+
+    @property
     def has_state(self) -> bool:
         """True if this broker has written a state since its election and the last `archive.claim`."""
         claim = self._archive.claim
@@ -104,6 +110,22 @@ class Keeper:
             if self.is_active and self.has_urgent_changes:
                 with suppress(StoreError):
                     await self._write()
+
+    async def write_changes(self) -> None:
+        """Write a state now, if one is due. Raises StoreError."""
+        async with self._writing:
+            if self._is_due():
+                await self._write()
+
+    def head_of(self, image: MetadataImage, link: Link) -> Head:
+        """Return the head of a state that is written now."""
+        return Head(
+            cluster_id=link.cluster_id,
+            stamp=Stamp(link.generation, link.number, image.offset),
+            written_ms=self._archive.clock.wall_ms(),
+            settings=carried_settings(self._archive.settings),
+            has_moments=has_moments(image),
+        )
 
     async def await_other(self) -> None:
         """After `leave`, wait until the keeper has written the changes that this broker knows. It may be cut off, and not know them."""
@@ -170,6 +192,8 @@ class Keeper:
             if self._changed_ms is None:
                 self._changed_ms = archive.clock.monotonic_ms()
             return True
+        if self.behind_ms() and archive.is_ordered(archive.clock.wall_ms() - self.behind_ms()):
+            return True
         return self.behind_ms() >= archive.settings.archive_interval_ms * DUE_SHARE
 
     async def _write(self) -> int:
@@ -182,8 +206,7 @@ class Keeper:
             self._compared_ms = clock.monotonic_ms()
             return 0
         image, taken_ms = self._metadata.image, clock.monotonic_ms()
-        stamp = Stamp(link.generation, link.number, image.offset)
-        head = Head(cluster_id=link.cluster_id, stamp=stamp, written_ms=clock.wall_ms(), settings=carried_settings(archive.settings))
+        head = self.head_of(image, link)
         key = state_key(head.stamp)
         if keys and keys[0] > key:
             raise StoreError(f"another broker has written the newer state {keys[0]}")
@@ -193,7 +216,7 @@ class Keeper:
         rest_ms = (clock.monotonic_ms() - start_ms) * REST_FACTOR
         await archive.claim.confirm()
         await archive.put_checked(key, content)
-        self._written, self._last_stamp, self._compared_ms = State(head, image), stamp, clock.monotonic_ms()
+        self._written, self._last_stamp, self._compared_ms = State(head, image), head.stamp, clock.monotonic_ms()
         self._changed_ms = taken_ms if self._changed_offset > image.offset else None
         if old := [each for each in keys if each != key][STATES_KEPT - 1 :]:
             await archive.store.delete(old)
@@ -221,6 +244,7 @@ def _is_urgent(before: MetadataImage, image: MetadataImage, delta: MetadataDelta
         or image.scram is not before.scram
         or image.tokens is not before.tokens
         or image.producer_ids != before.producer_ids
+        or (delta.changed_brokers and has_moments(image) != has_moments(before))
     )
 
 

@@ -1,16 +1,21 @@
-"""Says in the log of a broker that stops whether the archive has all its records. `raftlog down` reads that line."""
+"""Says at the stop of a broker whether the archive has all its records: in the log, and in a file for `raftlog down`."""
 
 from __future__ import annotations
 
 import logging
+from contextlib import suppress
 
 from raftlog.broker.replication.partition import Partition
 from raftlog.broker.replication.replicas import ReplicaManager
 from raftlog.broker.tiering.archive import Archive
 from raftlog.broker.tiering.copies import Copies
+from raftlog.broker.tiering.cuts import OF_GROUPS
 from raftlog.broker.tiering.keeper import Keeper
-from raftlog.broker.tiering.led import Mode, is_excluded
-from raftlog.ids import NO_NODE, REMOTE_METADATA_TOPIC
+from raftlog.broker.tiering.led import Led, Mode, is_excluded
+from raftlog.core.tiering.last_stop import LAST_STOP_FILE, LastStop
+from raftlog.environment import Files
+from raftlog.errors import StorageError
+from raftlog.ids import NO_NODE, REMOTE_METADATA_TOPIC, Offset
 from raftlog.protocol.archive_report import LEFT_NOTHING, LEFT_SOMETHING
 from raftlog.text.display import counted
 
@@ -29,22 +34,39 @@ class Leaving:
         # The leaders of the other partitions answer for the records so far.
         self._ends = {each: each.log.log_end_offset for each in replicas.hosted() if each.following and each.following.leader != NO_NODE}
 
-    def log(self) -> None:
+    def tell(self, files: Files, directory: str) -> None:
         """Call this when clients can't write any more."""
-        archive, names = self._archive, [each.name for each in self._replicas.hosted() if self._is_lacking(each)]
-        if archive.settings.archive_read_only or (archive.is_claimed and not names and not self._keeper.has_urgent_changes):
-            logger.info(LEFT_NOTHING)
-        elif not archive.is_claimed:
-            logger.warning("%s any of the records: it has not confirmed this cluster's claim", LEFT_SOMETHING)
-        elif names:
-            logger.warning("%s the last records of %s, such as %s", LEFT_SOMETHING, counted(len(names), "partition"), min(names))
+        lacks = self._lacks()
+        if lacks:
+            logger.warning("%s %s", LEFT_SOMETHING, lacks)
         else:
-            logger.warning("%s the last changes of topics, configs, ACLs or users", LEFT_SOMETHING)
+            logger.info(LEFT_NOTHING)
+        stop = LastStop(stopped_ms=self._archive.clock.wall_ms(), lacks=lacks)
+        with suppress(StorageError):  # Without the file, `raftlog down` warns.
+            files.replace(f"{directory}/{LAST_STOP_FILE}", stop.encode())
+
+    def _lacks(self) -> str:
+        if self._archive.settings.archive_read_only:
+            return ""
+        if not self._archive.is_claimed:
+            return "any of the records: it has not confirmed this cluster's claim"
+        if names := [each.name for each in self._replicas.hosted() if self._is_lacking(each)]:
+            return f"the last records of {counted(len(names), 'partition')}, such as {min(names)}"
+        if self._keeper.has_urgent_changes:
+            return "the last changes of topics, configs, ACLs or users"
+        return ""
+
+    def _restored_end(self, led: Led) -> Offset:
+        """A restore has the groups as of the newest moment. The former leader answers for their records from before the election."""
+        if led.name.topic not in OF_GROUPS or not self._archive.history.is_on:
+            return led.archived_end()
+        recorded_end = led.leading.epoch_start_offset if led.recorded is None else led.recorded.end_offset
+        return min(led.archived_end(), recorded_end)
 
     def _is_lacking(self, partition: Partition) -> bool:
         log, topic = partition.log, partition.name.topic
         if (led := self._led.get(partition)) is not None:
-            return led.mode is not Mode.EXCLUDED and (led.is_outdated or led.archived_end() < log.log_end_offset)
+            return led.mode is not Mode.EXCLUDED and (led.is_outdated or self._restored_end(led) < log.log_end_offset)
         if topic == REMOTE_METADATA_TOPIC or self._ends.get(partition, log.log_start_offset) >= log.log_end_offset:
             return False
         return log.config.remote_storage_enable or not is_excluded(topic, self._archive.settings)

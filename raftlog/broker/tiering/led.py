@@ -8,13 +8,15 @@ import re
 from collections.abc import Mapping
 from fnmatch import fnmatchcase
 from functools import lru_cache
+from typing import NamedTuple
 
 from raftlog.broker.replication.partition import Partition
 from raftlog.broker.replication.replicas import ReplicaManager
 from raftlog.broker.tiering.archive import Archive
 from raftlog.broker.tiering.tier import Tier, remote_name
 from raftlog.config.node import Settings
-from raftlog.core.tiering.copies import Head
+from raftlog.core.tiering.copies import Head, Stamp
+from raftlog.core.tiering.moments import MomentId
 from raftlog.core.tiering.waiting import Waiting
 from raftlog.ids import INTERNAL_TOPICS, Offset, TopicName
 
@@ -25,6 +27,14 @@ class Mode(enum.Enum):
     TIERED = enum.auto()
     COPIED = enum.auto()
     EXCLUDED = enum.auto()
+
+
+class Recorded(NamedTuple):
+    """A partition as the newest moment has it."""
+
+    start_offset: Offset
+    end_offset: Offset
+    head: Stamp | None
 
 
 def is_excluded(topic: TopicName, settings: Settings) -> bool:
@@ -50,6 +60,8 @@ class Led:
         self.name = remote_name(partition)
         self.head: Head | None = None  # The head of its copy, if the copy is whole and part of this log.
         self.reported_start: Offset = 0  # A restore knows that the records below it were deleted.
+        self.recorded: Recorded | None = None  # None until a moment has this leader's cut.
+        self.untiered_from: MomentId | None = None  # From this moment on, none of this leader's cuts needs remote segments.
         self.committed = Waiting(None)
         self._archive = archive
         self._replicas = replicas
@@ -57,6 +69,7 @@ class Led:
         self._assumed_ms = assumed_ms
         self._elected_ms = archive.clock.wall_ms() - (archive.clock.monotonic_ms() - self.leading.elected_ms)
         self._sure_ms = 0  # The last wall time at which no other broker can have led.
+        self._unchanged_ms = self.leading.elected_ms  # The last monotonic time at which the partition was as `recorded`.
         self._settings: Settings | None = None
         self._is_excluded = False
 
@@ -86,6 +99,11 @@ class Led:
     @property
     def tier(self) -> Tier | None:
         return self._tiers.get(self.partition) if self.partition.log.config.remote_storage_enable else None
+
+    @property
+    def needed_start(self) -> Offset:
+        """No restore needs the records below this offset."""
+        return self._archive.history.needed_start(self.name, self.reported_start)
 
     @property
     def copied_end(self) -> Offset:
@@ -134,6 +152,32 @@ class Led:
         """Return that time, or an estimate if it is unknown."""
         known_ms = self.unarchived_ms_max()
         return max(1, self._archive.clock.wall_ms() - self._assumed_ms) if known_ms is None else known_ms
+
+    def is_held(self) -> bool:
+        """Return True if the waiting records of a tiered partition are late only because of transactions.
+
+        After their end, the upload has one interval.
+        """
+        archive, tier, end_offset = self._archive, self.tier, self.archived_end()
+        if end_offset >= self.partition.last_stable_offset:
+            return True
+        stable_ms = None if tier is None else tier.stable.since_ms(end_offset)
+        interval_ms = archive.settings.archive_interval_ms
+        return stable_ms is not None and archive.clock.wall_ms() - stable_ms <= interval_ms < self.unarchived_ms()
+
+    def note_recorded(self, recorded: Recorded, *, at_ms: int) -> None:
+        """Note that the archive has a moment from this monotonic time."""
+        self.recorded, self._unchanged_ms = recorded, at_ms
+
+    def unrecorded_ms(self) -> int:
+        """Return for how long a change of the start or the end has been waiting for a moment, at most."""
+        now_ms, recorded = self._archive.clock.monotonic_ms(), self.recorded
+        offsets = (self.partition.log.earliest_offset, self.partition.high_watermark)
+        is_recorded = recorded is not None and (recorded.start_offset, recorded.end_offset) == offsets
+        if is_recorded or self.mode is Mode.EXCLUDED or not self._archive.history.is_on:
+            self._unchanged_ms = now_ms
+            return 0
+        return max(1, now_ms - self._unchanged_ms)
 
     def bytes_from(self, offset: Offset) -> int:
         """Return about how many bytes the log has from an offset on. The records of a segment are taken to have one size."""

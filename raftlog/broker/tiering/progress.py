@@ -66,7 +66,14 @@ class ProgressWriter:
                 self._generation, self._counters = generation, sorted(each[2] for each in found if each and each[:2] == (generation, node_id))
             self._copies.has_news = False
             written_ms, (entries, starts) = archive.clock.wall_ms(), await self._entries()
-            progress = Progress(generation=generation, node_id=node_id, written_ms=written_ms, entries=entries)
+            progress = Progress(
+                generation=generation,
+                node_id=node_id,
+                written_ms=written_ms,
+                entries=entries,
+                moment=archive.history.newest,
+                moment_holder=archive.history.holder,
+            )
             counter = max(progress.written_ms, 1 + max(self._counters, default=0))
             try:
                 await archive.put_checked(progress_key(generation=generation, node_id=node_id, counter=counter), pack(progress, version=VERSION))

@@ -14,11 +14,12 @@ from raftlog.background import OccasionalWork
 from raftlog.broker.replication.remote import READ_BYTES_MAX
 from raftlog.broker.tiering.archive import Archive
 from raftlog.broker.tiering.cache import Cache
+from raftlog.broker.tiering.successors import replace_by_merged
 from raftlog.core.log.producers import ProducerStates
 from raftlog.core.tiering.objects import BLOCK_BYTES, INDEXES, LOG, MANIFEST, Indexes, Manifest, key_of
 from raftlog.core.tiering.segments import RemoteName, RemoteSegment, SegmentState
 from raftlog.environment import Buffer
-from raftlog.errors import CorruptMessage, ObjectDamaged, StoreError, UnsupportedForMessageFormat
+from raftlog.errors import CorruptMessage, ObjectDamaged, ObjectMissing, StoreError, UnsupportedForMessageFormat
 from raftlog.ids import Offset
 from raftlog.protocol.checksum import crc32c
 from raftlog.slices import Turns, in_slices
@@ -27,6 +28,7 @@ from raftlog.storage.stores.limits import MANIFEST_BYTES_MAX
 READ_TIMEOUT_MS: Final = 60_000  # For one block. A store that hangs must not keep its loads for ever.
 BLOCKS_PER_TURN: Final = 4  # Many may arrive at once, and each is checked.
 WINDOW_BLOCKS: Final = 12  # So many blocks of one read are loaded at the same time.
+SEARCH_PAUSE_MS: Final = 30_000
 READING: Final = "reading from the archive"
 RECHECKING: Final = "checking whether the archive can be read again"
 
@@ -55,6 +57,9 @@ class RemoteFiles:
         self._checksums = Turns(BLOCKS_PER_TURN)
         self._large_read = asyncio.Lock()  # One at a time: each has a batch of any size in memory.
         self._failed: tuple[Source, str, int] | None = None  # The segment, the suffix and the position of the last read, if it has failed.
+        self._following = asyncio.Lock()
+        self._searched: Source | None = None  # The last missing segment of a rehearsal.
+        self._search_ms = 0  # The monotonic time from which on the store is listed for it again.
         self._rechecking = OccasionalWork(partial(archive.unexpected.lasting, self._recheck, RECHECKING), RECHECKING)
 
     async def close(self) -> None:
@@ -102,6 +107,18 @@ class RemoteFiles:
                 self.cache.prefetch((source.key, later), partial(self._load_block, source, manifest, later), lane=LOG)
             block = await self.cache.get((source.key, number), partial(self._load_block, source, manifest, number), lane=LOG)
             yield memoryview(block)[max(start - number * BLOCK_BYTES, 0) : end - number * BLOCK_BYTES]
+
+    async def uncached_blocks(self, source: Source) -> AsyncIterator[Buffer]:
+        """Yield the whole log as the store has it now. Consumers keep their place in the cache."""
+        manifest = await self.manifest(source)
+        for number in range((source.segment.size_bytes - 1) // BLOCK_BYTES + 1):
+            block, _ = await self._load_block(source, manifest, number)
+            yield block
+
+    def forget(self, source: Source) -> None:
+        """Let the next read get the manifest and the indexes from the store."""
+        for suffix in (MANIFEST, INDEXES):
+            self.cache.forget((source.key, suffix))
 
     def read_ahead(self, source: Source, position: int, block_count: int) -> int:
         """Begin to load blocks of the log from a position on. Return how many of them lie beyond its end."""
@@ -166,7 +183,9 @@ class RemoteFiles:
         try:
             content = await _in_time(partial(archive.store.get, source.key + suffix, start=start, end=end))
         except StoreError as error:
-            if self._is_needed(source):  # Otherwise the retention has deleted it during the read.
+            if isinstance(error, ObjectMissing) and archive.settings.archive_read_only:
+                await self._follow_merge(source)
+            if self._is_needed(source):  # Otherwise the retention or a merge has deleted it during the read.
                 archive.fetches.error_count += 1
                 archive.failed(READING, error)
                 self._failed = (source, suffix, start)
@@ -176,6 +195,15 @@ class RemoteFiles:
         archive.succeeded(READING)
         archive.fetches.size_bytes += len(content)
         return content
+
+    async def _follow_merge(self, source: Source) -> None:
+        """The read still fails, but the consumer's next fetch finds the merged segment."""
+        async with self._following:
+            now_ms = self._archive.clock.monotonic_ms()
+            if not self._is_needed(source) or (self._searched == source and now_ms < self._search_ms):
+                return
+            self._searched, self._search_ms = source, now_ms + SEARCH_PAUSE_MS
+            await replace_by_merged(self._archive, source.name, source.segment)
 
     def _is_needed(self, source: Source) -> bool:
         return self._archive.topic.catalog.of(source.name).state_of(source.segment.id) is SegmentState.COPY_FINISHED

@@ -44,10 +44,10 @@ def some_segments(remote: RemotePartition) -> list[RemoteSegment]:
 
 
 def _is_replaced(led: Led, remote: RemotePartition, segment: RemoteSegment) -> bool:
-    """Return True if a segment lies below the start that a restore knows, or if nothing relies on it and other segments have its records."""
+    """Return True if a segment lies below the start that any restore needs, or if nothing relies on it and other segments have its records."""
     if remote.state_of(segment.id) is SegmentState.COPY_FINISHED and not remote.is_marked(segment):
-        return segment.end_offset <= led.reported_start
-    partition, start_offset = led.partition, max(segment.start_offset, led.reported_start)
+        return segment.end_offset <= led.needed_start
+    partition, start_offset = led.partition, max(segment.start_offset, led.needed_start)
     return remote.has_range(partition.log.epochs, start_offset=start_offset, end_offset=segment.end_offset, high_watermark=partition.high_watermark)
 
 
@@ -92,15 +92,17 @@ class Removals:
             end_offset = max([remote.end_offset_max, *(segment.end_offset for segment, _ in remote.unfinished.values())])
             if led.reported_start < log.earliest_offset or not copy.reaches(min(end_offset, log.log_end_offset)):
                 return []
-        is_off = not is_on and log.config.remote_log_delete_on_disable
+        is_off = not is_on and log.config.remote_log_delete_on_disable and not self._archive.history.needs_segments(led.untiered_from)
 
         def is_needless(segment: RemoteSegment) -> bool:
+            if tier.merging is not None and segment.id == tier.merging.uploading_id:
+                return False
             if segment.is_mark:
                 return remote.state_of(segment.twin_id) is None
             return is_off or _is_replaced(led, remote, segment)
 
         if among is None:
-            early = takewhile(lambda segment: is_off or segment.start_offset < led.reported_start, remote.finished)
+            early = takewhile(lambda segment: is_off or segment.start_offset < led.needed_start, remote.finished)
             found = chain(remote.doubtful(), (segment for segment in early if not remote.is_marked(segment)))
             return list(islice(filter(is_needless, found), SEGMENTS_PER_STEP))
         return list(filter(is_needless, among))

@@ -27,7 +27,20 @@ from raftlog.core.metadata.records import RESOURCE_BROKER
 from raftlog.core.tiering import takes
 from raftlog.core.tiering.envelope import pack
 from raftlog.core.tiering.objects import topic_of
-from raftlog.core.tiering.owners import MISSING, NEW, NOT_FOUND, TAKE, Link, Token, generation_of, has_claimed, link_key, refusal, tokens_of
+from raftlog.core.tiering.owners import (
+    MISSING,
+    NEW,
+    NOT_FOUND,
+    TAKE,
+    Link,
+    Token,
+    generation_of,
+    has_claimed,
+    link_key,
+    may_take_back,
+    refusal,
+    tokens_of,
+)
 from raftlog.core.tiering.segments import RemoteSegment
 from raftlog.core.tiering.takes import Take, take_key
 from raftlog.errors import ApiError, RequestTimedOut, StoreError, error_for
@@ -136,7 +149,7 @@ class Renewals:
             await self._begin(tokens, is_asked=True)
         elif request == NEW:
             self._requests.ignore(request, "the place is not empty")
-        elif found is not None and found.returns_to in tokens:  # All objects are still this cluster's.
+        elif found is not None and may_take_back(found, tokens, cluster_id):  # All objects are still this cluster's.
             logger.warning("taking the archive back from the restored cluster %s, as %s=%s asks", found.cluster_id, CLAIM_SETTING, TAKE)
             await self._forget_missing()
             await self._begin_generation(found)

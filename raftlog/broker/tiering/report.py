@@ -22,14 +22,15 @@ def unarchived_ms(tiering: Tiering) -> Generator[None, None, float]:
     The result is infinite if the broker can't know it.
     """
     status = yield from tiering.status()
-    return max(tiering.keeper.behind_ms(), status.unarchived_ms) if status.is_age_known else math.inf
+    return max(tiering.keeper.behind_ms(), status.unarchived_ms, status.unrecorded_ms) if status.is_age_known else math.inf
 
 
 def report(tiering: Tiering) -> Generator[None, None, ArchiveReport]:
     """Works in slices."""
     archive, settings = tiering.archive, tiering.archive.settings
     status = yield from tiering.status()
-    late = sorted((each for each in status.partitions if each.unarchived_ms > settings.archive_interval_ms), key=lambda each: -each.unarchived_ms)
+    waiting = sorted((each for each in status.partitions if each.unarchived_ms), key=lambda each: -each.unarchived_ms)
+    slowest = [Late(str(each.name), each.unarchived_ms, each.is_held, each.is_age_known) for each in waiting[: kinds.ITEMS_MAX]]
     paces: dict[str, float] = defaultdict(float)
     for tier in list(tiering.tiers):
         log = tier.partition.log
@@ -39,16 +40,20 @@ def report(tiering: Tiering) -> Generator[None, None, ArchiveReport]:
         yield
     unexpected = (Problem(kinds.UNEXPECTED, work, error) for work, error in archive.unexpected.recent().items())
     refused = {work for work in archive.refused_work if NOT_FOUND not in archive.problems[work]}  # A missing archive is an outage.
-    problems = (Problem(kinds.REFUSED if work in refused else _kind_of(work), work, error) for work, error in archive.problems.items())
+    causes = dict.fromkeys(refused, kinds.REFUSED) | dict.fromkeys(archive.work_without_room, kinds.FULL)
+    problems = (Problem(causes.get(work) or _kind_of(work), work, error) for work, error in archive.problems.items())
     return ArchiveReport(
         url=settings.archive_url,
         interval_ms=settings.archive_interval_ms,
         is_read_only=settings.archive_read_only,
         unarchived_ms=status.unarchived_ms,
         state_behind_ms=tiering.keeper.behind_ms(),
+        moment_behind_ms=0 if settings.archive_read_only else status.unrecorded_ms,
+        moment_holder=archive.history.holder[: kinds.CHARACTERS_MAX],
         is_claimed=status.is_claimed,
         is_age_known=status.is_age_known,
-        late=tuple(Late(str(each.name), each.unarchived_ms, each.is_held, each.is_age_known) for each in late[: kinds.ITEMS_MAX]),
+        slowest=next(iter(slowest), None),
+        late=tuple(each for each in slowest if each.unarchived_ms > settings.archive_interval_ms),
         problems=(*unexpected, *sorted(problems, key=_is_narrow)),
         strays=tuple(
             Stray(str(each.name), each.strays.segment_count, each.strays.first_key) for each in status.partitions if each.strays.segment_count

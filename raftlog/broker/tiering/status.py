@@ -34,7 +34,7 @@ def status_of(copy: Copy, catalog: Catalog) -> Generator[None, None, PartitionSt
         unarchived_ms=led.unarchived_ms(),
         is_age_known=led.unarchived_ms_max() is not None,
         unarchived_bytes=led.bytes_from(end_offset) if is_waiting else 0,
-        is_held=is_tiered and is_waiting and end_offset >= partition.last_stable_offset,
+        is_held=is_tiered and is_waiting and led.is_held(),
         remote=remote,
         strays=strays,
     )

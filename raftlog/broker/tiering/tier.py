@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+from dataclasses import dataclass, field
 from itertools import takewhile
 
 from raftlog.broker.replication.partition import Partition
 from raftlog.core.replication.leader import LeaderState
 from raftlog.core.tiering.catalog import Catalog
+from raftlog.core.tiering.merging import Limits
 from raftlog.core.tiering.retention import PARTS_PER_SLICE
 from raftlog.core.tiering.segments import RemoteName, RemotePartition, RemoteSegment
 from raftlog.core.tiering.status import Stored
@@ -22,6 +24,20 @@ def remote_name(partition: Partition) -> RemoteName:
     return RemoteName(partition.name.topic, partition.topic_id, partition.name.partition)
 
 
+@dataclass(slots=True)
+class MergeState:
+    """How far one leader has merged the small segments of its partition. See merges.py."""
+
+    leading: LeaderState
+    limits: Limits | None = None
+    settled_offset: Offset = 0  # With these limits, nothing is left to do below it.
+    searched: object = None  # The state of the segments in which the last search found nothing.
+    unreadable: set[bytes] = field(default_factory=set)  # The ids of damaged segments.
+    uploading_id: bytes | None = None  # It is unfinished, but must not be deleted.
+    written: RemoteSegment | None = None  # Its sources wait for the end of the grace time.
+    grace_end_ms: int = 0  # By the monotonic clock.
+
+
 class Tier:
     """One tiered replica. It has the archive's end as of the last `update`."""
 
@@ -29,12 +45,15 @@ class Tier:
         self.partition = partition
         self.name = remote_name(partition)
         self.copied_end: Offset = 0  # The archive has all local records below it.
+        self.wanted_end: Offset = 0  # A moment waits for the records below it.
         self.committed = Waiting(now_ms)
         self.stable = Waiting(None)  # A restarted broker can't know how long records have waited, so it uploads them at once.
         self.in_sync = Waiting(None)  # The ends of this log while it was in the ISR. No leader had committed more at these times.
+        self.uploaded_ms = 0  # The wall time at which this broker has finished its last upload.
         self.retries: dict[str, tuple[int, int]] = {}  # For each kind of work: its failures in a row, and the monotonic time of the next attempt.
         self.pending: Extract | None = None  # An upload that has started, and is tried again after a failure.
         self.pending_for: LeaderState | None = None
+        self.merging: MergeState | None = None
         self.checked: object = None  # The state of the segments that was last compared with the store. See checks.py.
         self.next_check: tuple[object, int] | None = None  # A later state, and the monotonic time at which it is compared.
         self.counted: tuple[object, Stored, Stored] | None = None  # See status.py.

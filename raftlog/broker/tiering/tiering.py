@@ -17,6 +17,7 @@ from raftlog.broker.cluster.auto_topics import AutoTopics
 from raftlog.broker.cluster.broker_channels import BrokerChannels
 from raftlog.broker.cluster.controller_channel import ControllerRequests
 from raftlog.broker.cluster.metadata import MetadataFollower
+from raftlog.broker.coordinators.transactions import TransactionCoordinators
 from raftlog.broker.replication.partition import Partition
 from raftlog.broker.replication.reads import EARLIEST_LOCAL_TIMESTAMP_MS
 from raftlog.broker.replication.replicas import ReplicaManager
@@ -24,11 +25,17 @@ from raftlog.broker.tiering.archive import PARTITIONS_PER_SLICE, QUIET_FAILURES,
 from raftlog.broker.tiering.checks import Incomplete, check, is_check_due, require_all
 from raftlog.broker.tiering.claim import Claim
 from raftlog.broker.tiering.copies import Copies
+from raftlog.broker.tiering.cuts import Cuts, Obstacle
+from raftlog.broker.tiering.freeing import Freeing
+from raftlog.broker.tiering.history import History
 from raftlog.broker.tiering.keeper import Keeper
 from raftlog.broker.tiering.leaving import Leaving
 from raftlog.broker.tiering.led import Mode
+from raftlog.broker.tiering.merges import Merges
 from raftlog.broker.tiering.metadata_topic import MetadataTopic
+from raftlog.broker.tiering.operator_requests import OperatorRequests
 from raftlog.broker.tiering.progress import REPORTING, ProgressWriter
+from raftlog.broker.tiering.recorder import RECORDING, Recorder
 from raftlog.broker.tiering.remote_files import RemoteFiles
 from raftlog.broker.tiering.remote_logs import ArchivedLogs
 from raftlog.broker.tiering.removals import Removals
@@ -55,6 +62,7 @@ SYNCING: Final = f"reading {REMOTE_METADATA_TOPIC}"
 UPLOADING: Final = "uploading to the archive"
 TRIMMING: Final = "deleting local segments that are in the archive"
 REMOVING: Final = "deleting from the archive"
+MERGING: Final = "merging small segments in the archive"
 CHECKING: Final = "checking the segments in the archive"
 
 
@@ -72,6 +80,7 @@ class Tiering:
         metadata: MetadataFollower,
         auto_topics: AutoTopics,
         controller: ControllerRequests,
+        transactions: TransactionCoordinators,
     ) -> None:
         """Raises ConfigError if the store can't be opened with these settings."""
         store = open_store(settings) if environment.store is None else environment.store(settings.archive_url)
@@ -86,9 +95,11 @@ class Tiering:
             is_cut_off=lambda: replicas.is_cut_off,
             unexpected=unexpected,
         )
-        snapshots = Snapshots(environment.files, store, claim, lambda: (logs.online or logs.directories)[0].path)
+        self._local_files = environment.files
+        self._directory: Callable[[], str] = lambda: (logs.online or logs.directories)[0].path
+        snapshots = Snapshots(environment.files, store, claim, self._directory)
         topic = MetadataTopic(environment.clock, self.channels, metadata, auto_topics, snapshots, unexpected)
-        self.archive = Archive(environment, settings, store, claim, topic, unexpected)
+        self.archive = Archive(environment, settings, store, claim, topic, History(store, metadata), unexpected)
         self.files = RemoteFiles(self.archive)
         self._tiers: dict[Partition, Tier] = {}
         schemas = SchemasFirst(self.archive, metadata)
@@ -96,7 +107,10 @@ class Tiering:
         self.copies = Copies(self.archive, replicas, self._tiers, schemas, self._disk_failed)
         self.progress = ProgressWriter(self.archive, replicas, self.copies)
         self.removals = Removals(self.archive, replicas, self.copies, controller)
+        self.merges = Merges(self.archive, self.files, self.removals)
         self.keeper = Keeper(self.archive, self.removals, metadata, controller)
+        self.cuts = Cuts(self.archive, replicas, self.copies, transactions, self._upload_if_due)
+        self.recorder = Recorder(self.archive, self.keeper, self.cuts, metadata, self.channels)
         self._replicas = replicas
         self._metadata = metadata
         self._leaving: Leaving | None = None
@@ -104,6 +118,8 @@ class Tiering:
         self._busy: set[tuple[str, Tier]] = set()
         self._retention_ms = environment.clock.expiry_ms()  # When the retention was last applied.
         self._background, self._work = BackgroundTasks(), BackgroundTasks()
+        freeing = Freeing(self.archive, replicas, self.copies, self.removals, metadata)
+        self.requests = OperatorRequests(self.archive, self.recorder, freeing, metadata, self._background)
         replicas.use_archive(ArchivedLogs(self.archive, self.files, self._tier_of))
 
     @property
@@ -118,19 +134,23 @@ class Tiering:
         if not self.archive.settings.archive_read_only:
             self._background.spawn(lasting(self.copies.run_promptly, "looking for schemas to copy to the archive"))
             self._background.spawn(lasting(self.progress.run, REPORTING))
+            self._background.spawn(lasting(self.recorder.run, RECORDING))
         self.keeper.start(self._background)
 
     def status(self) -> Generator[None, None, Status]:
         """Return how far the partitions that this broker leads are in the archive. Works in slices, and asks nobody."""
         archive, partitions = self.archive, []
+        unrecorded_ms = self.recorder.behind_ms()
         for number, partition in enumerate(list(self._replicas.hosted()), 1):
             if (copy := self.copies.of(partition)) is not None and copy.led.mode is not Mode.EXCLUDED:
                 partitions.append((yield from status_of(copy, archive.topic.catalog)))
+                unrecorded_ms = max(unrecorded_ms, copy.led.unrecorded_ms())
             if number % PARTITIONS_PER_SLICE == 0:
                 yield
         return Status(
             partitions=tuple(partitions),
             is_state_known=not self.keeper.is_active or self.keeper.has_state,
+            unrecorded_ms=unrecorded_ms,
             is_claimed=archive.is_claimed,
             problems=archive.problems | archive.unexpected.recent(),
             copies=archive.copies,
@@ -160,12 +180,16 @@ class Tiering:
                         await self._look_at_all()
                     await self.copies.work.wait()
                     await self._work.wait()
+                for _ in range(2):  # Other brokers may be handing their partitions over.
+                    with suppress(Obstacle):
+                        await self.recorder.record_now()
+                        break
         self.archive.is_stopping = False
 
     async def close(self) -> None:
         if self._leaving is not None:
-            self._leaving.log()
-        groups = (self._background, self._work, self.copies.work)
+            self._leaving.tell(self._local_files, self._directory())
+        groups = (self._background, self._work, self.copies.work, self.cuts.work)
         for tasks in groups:
             tasks.cancel()
         for tasks in groups:
@@ -235,6 +259,7 @@ class Tiering:
             (UPLOADING, self.uploads.due_end(tier) is not None, self.uploads.upload_all),
             (TRIMMING, tier.may_trim(catalog, now_ms=clock.trusted_wall_ms()) or tier.is_blocked(catalog, clock), self._trim),
             (REMOVING, self.removals.needless(tier, catalog.of(tier.name)), self.removals.remove_needless),
+            (MERGING, not self.archive.is_leaving and self.merges.is_due(tier), self.merges.step),
             (CHECKING, is_check_due(self.archive, tier, catalog.of(tier.name)), partial(check, self.archive)),
         ):
             if is_due:
@@ -242,10 +267,14 @@ class Tiering:
             else:
                 tier.retries.pop(kind, None)
 
+    def _upload_if_due(self, tier: Tier) -> None:
+        if self.uploads.due_end(tier) is not None:
+            self._begin(UPLOADING, tier, self.uploads.upload_all)
+
     def _forget_problems(self) -> None:
         """Forget the failures of work that is no longer tried again, as after a change of the leader."""
         problems = self.archive.problems
-        if own := {work for work in problems if work.startswith((UPLOADING, TRIMMING, REMOVING, CHECKING))}:
+        if own := {work for work in problems if work.startswith((UPLOADING, TRIMMING, REMOVING, MERGING, CHECKING))}:
             for work in own - {work for tier in self._tiers.values() for kind in tier.retries for work in (kind, f"{kind} ({tier.name})")}:
                 del problems[work]
 

@@ -1,7 +1,8 @@
 """A leader copies its log to the archive, range by range.
 
-A range begins where the archive ends, so that segments overlap only after a failover. It ends with the local segment, or, if records have
-waited for most of `archive.interval.ms`, at the last stable offset. So a quiet partition needs no roll.
+A range begins where the archive ends, so that segments overlap only after a failover. It ends with the local segment, or, if a moment needs
+its records or they have waited for most of `archive.interval.ms`, at the last stable offset. So a quiet partition needs no roll.
+The time counts from their write, so records that a transaction has held back are uploaded when it ends.
 """
 
 from __future__ import annotations
@@ -27,6 +28,7 @@ from raftlog.storage.log import Log
 
 UPLOADS_MAX: Final = 6  # At the same time. Each may hold a few parts of a multipart upload.
 DUE_SHARE: Final = 0.7  # Records wait for this share of `archive.interval.ms`. The rest is for the next check and the upload.
+REST_SHARE: Final = 0.1  # The pause before an upload of records that a transaction has held back.
 
 
 class Uploads:
@@ -47,7 +49,9 @@ class Uploads:
         if start_offset >= stable_offset:
             return None
         later = log.segments.from_offset(start_offset)
-        if _is_delayed(
+        committed_ms = tier.committed.since_ms(start_offset) or 0
+        is_ordered = self._archive.is_ordered(committed_ms)
+        if not is_ordered and _is_delayed(
             log.config,
             age_ms=lambda: later[0].age_ms(now_ms) if later[0].size_bytes else now_ms,
             later_bytes=lambda: sum(each.size_bytes for each in later[1:]),
@@ -55,9 +59,17 @@ class Uploads:
             return None
         if len(later) > 1 and later[1].base_offset <= stable_offset:
             return later[1].base_offset
-        since_ms = tier.stable.since_ms(start_offset)
-        is_due = self._archive.is_stopping or since_ms is None or not 0 <= now_ms - since_ms < settings.archive_interval_ms * DUE_SHARE
-        return stable_offset if is_due else None
+        if start_offset < tier.wanted_end <= stable_offset:
+            return stable_offset
+        stable_ms = tier.stable.since_ms(start_offset)
+        if is_ordered or self._archive.is_stopping or stable_ms is None:
+            return stable_offset
+        interval_ms = settings.archive_interval_ms
+        is_due = not 0 <= now_ms - stable_ms < interval_ms * DUE_SHARE
+        # Long transactions that overlap release overdue records all the time.
+        is_rested = abs(now_ms - tier.uploaded_ms) >= interval_ms * REST_SHARE
+        is_released = is_rested and now_ms - committed_ms >= interval_ms * DUE_SHARE
+        return stable_offset if is_due or is_released else None
 
     async def upload_all(self, tier: Tier) -> None:
         """Upload ranges as long as one is due. Raises StoreError, KafkaStorageError, and CorruptMessage if the local log is damaged."""
@@ -113,7 +125,7 @@ class Uploads:
             raise
         finished = records.updated(tier.name, segment, SegmentState.COPY_FINISHED, broker_id=node_id, now_ms=archive.clock.wall_ms())
         catalog = await archive.topic.append(tier.name, [finished])
-        tier.pending = None
+        tier.pending, tier.uploaded_ms = None, archive.clock.wall_ms()
         if is_deleted():
             await archive.delete_segments([key_of(tier.name, segment)])
         before = tier.copied_end

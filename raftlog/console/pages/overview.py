@@ -21,6 +21,7 @@ from raftlog.client.errors import ClientError
 from raftlog.doctor.diagnosis import diagnose_cluster
 from raftlog.doctor.findings import Finding
 
+from .. import archive
 from ..cluster import Cluster
 from ..node_metrics import memory_by_node
 from ..page import cluster_of, json_response, render
@@ -109,7 +110,8 @@ async def overview(request: Request) -> Response:
     memory = await cluster.known_soon("memory", memory_by_node, fresh_s=MEMORY_FRESH_S) or {}
     groups = await cluster.known_soon("groups", list_groups) or []
     late = heapq.nlargest(LATE_GROUPS_MAX, (row for row in groups if row.lag_max), key=lambda row: row.lag_max or 0)
-    return render(request, "pages/overview.html", survey=await survey_of(cluster), memory=memory, groups=len(groups), late=late)
+    backup = await cluster.known_soon("backup", archive.backup_of, fresh_s=archive.FRESH_S)
+    return render(request, "pages/overview.html", survey=await survey_of(cluster), backup=backup, memory=memory, groups=len(groups), late=late)
 
 
 async def survey_of(cluster: Cluster) -> Survey:

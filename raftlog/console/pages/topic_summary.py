@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Mapping
 from typing import Final, NamedTuple
 
 from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
+from raftlog.admin.queries.archive import Placement
 from raftlog.admin.queries.offsets import EARLIEST, LATEST, known_offsets
 from raftlog.admin.queries.partitions import Choice, choose_partitions, health_of
 from raftlog.admin.queries.reassignments import count_added
@@ -16,6 +18,7 @@ from raftlog.client.brokers import Brokers
 from raftlog.ids import NO_UUID, format_uuid
 from raftlog.records.ranges import Bounds
 
+from .. import archive
 from ..decoding import Mark, decoder_of, marks_of
 from ..fields import offered
 from ..page import cluster_of, if_possible, render
@@ -50,14 +53,36 @@ class Content(NamedTuple):
     fields: list[str]
 
 
+class Tiers(NamedTuple):
+    """How many offsets of a tiered topic lie where."""
+
+    only_archived: int
+    in_both: int
+    only_local: int
+
+
+def tiers_of(places: Mapping[int, Placement | None], bounds: Bounds) -> Tiers | None:
+    """Return None if the topic is not tiered, or if a leader has not answered."""
+    ends = {key.partition: end for key, (_, end) in bounds.items()}
+    known = [(place, ends[index]) for index, place in places.items() if place and index in ends]
+    if not known or len(known) < len(places):
+        return None
+    return Tiers(
+        only_archived=sum(place.remote_count for place, _ in known),
+        in_both=sum(place.archived_end_offset - place.local_start_offset for place, _ in known),
+        only_local=sum(max(0, end - place.archived_end_offset) for place, end in known),
+    )
+
+
 async def summary(request: Request) -> Response:
     name, cluster = request.path_params["topic"], cluster_of(request)
     topic = await cluster.known(("outline", name), outline_of, name)
-    content, configs, sizes, readers = await asyncio.gather(
+    content, configs, sizes, readers, places = await asyncio.gather(
         if_possible(content_of(request, name, topic.bounds)),
         if_possible(cluster.known(("settings", name), configs_of, name)),
         if_possible(cluster.known("sizes", sizes_by_topic, fresh_s=SIZES_FRESH_S)),
         if_possible(readers_of(cluster, name)),
+        if_possible(cluster.known(("places", name), archive.places_of, name)),
     )
     return render(
         request,
@@ -66,6 +91,7 @@ async def summary(request: Request) -> Response:
         found=topic,
         records=sum(end - start for start, end in topic.bounds.values()) if len(topic.bounds) == topic.partition_count else None,
         size_bytes=(sizes or {}).get(name),
+        tiers=tiers_of(places or {}, topic.bounds),
         content=content,
         configs={row["name"]: row for row in configs or ()},
         readers=readers and sorted(readers, key=lambda reader: -reader.lag),

@@ -11,13 +11,15 @@ from starlette.responses import Response
 from starlette.routing import Route
 
 from raftlog.admin.connected import connect
+from raftlog.admin.queries.archive import tiered_among
 from raftlog.admin.queries.offsets import EARLIEST, LATEST, known_offsets
 from raftlog.admin.topics import TopicAdmin, TopicSummary
 from raftlog.client.brokers import Brokers
 
+from .. import archive
 from ..cluster import Cluster
 from ..lists import Column, listed
-from ..page import cluster_of, render
+from ..page import cluster_of, if_possible, render
 from ..rates import sizes_of
 
 SIZES_FRESH_S: Final = 5.0
@@ -48,8 +50,18 @@ async def topics(request: Request) -> Response:
         names = tuple(row["name"] for row in listing.rows)
         counts = await cluster.known_soon(("counts", names), count_records, names) or {}
         listing = listing._replace(rows=[row | {RECORDS: counts.get(row["name"])} for row in listing.rows])
+    on_page = tuple(row["name"] for row in listing.rows)
+    tiered = await cluster.known_soon(("tiered", on_page), tiered_among, on_page, fresh_s=archive.FRESH_S)
     internal = sum(row["name"].startswith("__") for row in rows)
-    return render(request, "pages/topics.html", listing=listing, has_internal=has_internal, internal=internal, is_counting=known is None)
+    return render(
+        request,
+        "pages/topics.html",
+        listing=listing,
+        tiered=set(tiered or ()),
+        has_internal=has_internal,
+        internal=internal,
+        is_counting=known is None,
+    )
 
 
 async def rows_of(cluster: Cluster) -> list[TopicSummary]:
@@ -81,7 +93,8 @@ async def partitions(request: Request) -> Response:
     name = request.path_params["topic"]
     topic = await cluster_of(request).known(("topic", name), lambda brokers: connect(TopicAdmin, brokers).describe_topic(name))
     nodes = sorted({node for row in topic.partitions for node in row.replicas})
-    return render(request, "pages/partitions.html", topic={"topic": name}, partitions=topic.partitions, nodes=nodes)
+    places = await if_possible(cluster_of(request).known(("places", name), archive.places_of, name))
+    return render(request, "pages/partitions.html", topic={"topic": name}, places=places, partitions=topic.partitions, nodes=nodes)
 
 
 ROUTES: Final = (Route("/topics", topics), Route("/topics/{topic}/partitions", partitions))

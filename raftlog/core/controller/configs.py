@@ -56,8 +56,8 @@ def _decide(image: MetadataImage, request: Any, settings: Settings, *, increment
                 raise InvalidRequest(f"Unknown resource type {kind}")
             present = image.configs.get((kind, name), EMPTY)
             changes = changes_of(resource, present, CONFIG_KEYS[kind], incremental=incremental)
-            if kind == r.RESOURCE_TOPIC and not incremental:
-                changes = tiering.staying_tiered(present, changes)
+            if kind == r.RESOURCE_TOPIC:
+                changes = tiering.staying_tiered(image, present, changes, incremental=incremental)
             _CHECKS[kind](image, settings, name, changes)
             records.extend(
                 r.ConfigRecord(resource_type=kind, resource_name=name, name=config, value=value)

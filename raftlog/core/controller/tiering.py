@@ -13,12 +13,20 @@ from raftlog.config.archive import LIKE_RETENTION
 from raftlog.config.node import Settings
 from raftlog.config.topic import TopicConfig
 from raftlog.core.metadata import records as r
+from raftlog.core.metadata.configs import ConfigSource, SourcedValue
 from raftlog.core.metadata.features import ARCHIVE_FEATURE, TIERS_NEW_TOPICS_FEATURE
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.errors import InvalidConfig, InvalidRegistration, PolicyViolation
 from raftlog.ids import REMOTE_METADATA_TOPIC, NodeId, TopicName
 
 ENABLE: Final = "remote.storage.enable"
+BY_DEFAULT: Final = "tRue"
+"""The stored value of ENABLE in a topic that is tiered by the cluster's default.
+
+Kafka and all releases read booleans in any case, so the topic stays tiered under them, and whatever becomes of the default.
+Clients see it as a setting of the brokers, so a tool that removes all configs that it has not set finds nothing to remove.
+"""
+DEFAULT_SETTING: Final = "log.remote.storage.enable"
 METADATA_CONFIGS: Final[Mapping[str, str]] = {
     "cleanup.policy": "delete",
     "retention.ms": "-1",
@@ -30,17 +38,38 @@ METADATA_CONFIGS: Final[Mapping[str, str]] = {
 
 
 def with_default(image: MetadataImage, settings: Settings, name: TopicName, configs: Mapping[str, str]) -> dict[str, str]:
-    """Return the configs of a new topic. If all brokers ask for it, the topic is tiered by a config of its own, which Kafka understands."""
-    is_asked = bool(image.brokers) and all(TIERS_NEW_TOPICS_FEATURE in broker.features for broker in image.brokers.values())
-    if not is_asked or ENABLE in configs or name.startswith("__") or any(fnmatchcase(name, each) for each in settings.archive_exclude_topics):
+    """Return the configs of a new topic, which is tiered if all brokers ask for that."""
+    is_excluded = name.startswith("__") or any(fnmatchcase(name, each) for each in settings.archive_exclude_topics)
+    if not _tiers_by_default(image) or ENABLE in configs or is_excluded:
         return dict(configs)
     is_possible = "compact" not in TopicConfig.resolve(settings, configs).cleanup_policy and _node_without_archive(image) is None
-    return {**configs, ENABLE: "true"} if is_possible else dict(configs)
+    return {**configs, ENABLE: BY_DEFAULT} if is_possible else dict(configs)
 
 
-def staying_tiered(present: Mapping[str, str], changes: dict[str, str | None]) -> dict[str, str | None]:
-    """Return the changes of an AlterConfigs, which replaces all configs. Its sender may not know that the topic was tiered by default."""
-    return {**changes, ENABLE: present[ENABLE]} if _is_on(present) and changes.get(ENABLE) is None else changes
+def staying_tiered(image: MetadataImage, present: Mapping[str, str], changes: dict[str, str | None], *, incremental: bool) -> dict[str, str | None]:
+    """Return the changes of a topic's configs. If they remove ENABLE, the topic may stay tiered by default.
+
+    That is so if the cluster tiers by default, or did when the topic was created. It is always so for AlterConfigs, which
+    removes all configs that its sender does not know.
+    """
+    is_removed = ENABLE in changes and changes[ENABLE] is None
+    if not is_removed or not _is_on(present):
+        return changes
+    if incremental and present[ENABLE] != BY_DEFAULT and not _tiers_by_default(image):
+        return changes
+    return {**changes, ENABLE: BY_DEFAULT}
+
+
+def described(image: MetadataImage, stored: str, values: list[SourcedValue]) -> list[SourcedValue]:
+    """Return the values of ENABLE that clients see. `values` are those that the `stored` text gives."""
+    default = SourcedValue(DEFAULT_SETTING, "true", ConfigSource.STATIC_BROKER)
+    if stored == BY_DEFAULT:
+        return [default]
+    return [*values, default] if values and _tiers_by_default(image) else values
+
+
+def _tiers_by_default(image: MetadataImage) -> bool:
+    return bool(image.brokers) and all(TIERS_NEW_TOPICS_FEATURE in broker.features for broker in image.brokers.values())
 
 
 def check_configs(image: MetadataImage, settings: Settings, name: TopicName, *, before: Mapping[str, str], after: Mapping[str, str]) -> None:
@@ -60,7 +89,10 @@ def check_configs(image: MetadataImage, settings: Settings, name: TopicName, *, 
         raise InvalidConfig("Remote log storage is unsupported for internal topics")
     config = TopicConfig.resolve(settings, after)
     if "compact" in config.cleanup_policy:
-        how = f". To compact this one, also set {ENABLE}=false and remote.log.delete.on.disable=true. That deletes records that only the archive has."
+        how = (
+            f". To compact this one, also set {ENABLE}=false and remote.log.delete.on.disable=true. That deletes records that only the "
+            "archive has, which after a restore are all. `raftlog topics alter --validate-only` shows them."
+        )
         raise InvalidConfig(f"Remote log storage is unsupported for the compacted topics{how if _is_on(before) else ''}")
     for unit, local, whole in (
         ("ms", config.local_retention_ms, config.retention_ms),

@@ -186,10 +186,10 @@ def _default_configs(configs: BrokerConfigs) -> list[dict[str, Any]]:
 
 
 def _effective_configs(defaults: Sequence[dict[str, Any]], overrides: dict[str, str]) -> list[dict[str, Any]]:
-    return [
-        {**entry, "value": overrides[entry["name"]], "config_source": ConfigSource.TOPIC} if entry["name"] in overrides else entry
-        for entry in defaults
-    ]
+    changed = {name: {"value": value, "config_source": ConfigSource.TOPIC} for name, value in overrides.items()}
+    if overrides.get(tiering.ENABLE) == tiering.BY_DEFAULT:
+        changed[tiering.ENABLE] = {"value": "true", "config_source": ConfigSource.STATIC_BROKER}
+    return [entry | changed[entry["name"]] if entry["name"] in changed else entry for entry in defaults]
 
 
 def _automatic_assignments(

@@ -31,6 +31,7 @@ RESIGNS_FEATURE: Final = "raftlog.resigns"  # Once it is unfenced, `want_fence` 
 REPAIR_FEATURE: Final = "raftlog.repair"  # It checks its replicas for others, and sends them intact batches.
 CASELESS_FEATURE: Final = "raftlog.caseless.disk"  # One of its disks ignores the case of file names.
 ARCHIVE_FEATURE: Final = "raftlog.archive"  # It has an archive. A controller that names it knows the rules for tiered topics.
+MOMENTS_FEATURE: Final = "raftlog.archive.moments"  # It records moments, and keeps what they need.
 TIERS_NEW_TOPICS_FEATURE: Final = "raftlog.archive.new.topics"  # It has `log.remote.storage.enable`.
 MACHINE_FEATURE_PREFIX: Final = "raftlog.machine."  # The value of `broker.machine` follows.
 

@@ -26,7 +26,8 @@ NEW: Final = "new"  # The values of `archive.claim`.
 TAKE: Final = "take"
 
 RUN_TAKE: Final = "run `raftlog configs set broker default archive.claim=take`"
-RUN_NEW: Final = "run `raftlog configs set broker default archive.claim=new`, which gives up the records that are on no broker's disk"
+PREVIEW: Final = "With --validate-only, it only shows what it would give up"
+RUN_NEW: Final = f"run `raftlog configs set broker default archive.claim=new`, which gives up the records that are on no broker's disk. {PREVIEW}"
 NOT_FOUND: Final = "is missing or empty. Mount its drive, or check archive.url"
 MISSING: Final = f"{NOT_FOUND}. If it is lost for good, {RUN_NEW}"
 UNCLAIMED: Final = f"is not claimed yet. If this lasts, see the log of the broker that leads {REMOTE_METADATA_TOPIC}-0"
@@ -71,6 +72,12 @@ class Link(Struct, frozen=True, kw_only=True):
         return self.takes[-1].generation if self.takes else 0
 
     @property
+    def unused_ids(self) -> tuple[str, ...]:
+        """The earlier restored clusters that have lost the archive before they could use it."""
+        count = 0 if self.returns_to is None else self.number - self.returns_to.number - 1
+        return self.former_ids[-count:] if count > 0 else ()
+
+    @property
     def first_record(self) -> ConfigRecord:
         """The record that makes a new cluster the owner of this link."""
         return ConfigRecord(resource_type=RESOURCE_BROKER, resource_name="", name=self.token.config_name, value="0")
@@ -101,16 +108,28 @@ def has_claimed(tokens: Collection[Token]) -> bool:
     return any(token.number > 0 for token in tokens if token.generation == generation)
 
 
+def may_take_back(owner: Link, tokens: Collection[Token], cluster_id: str) -> bool:
+    """Return True if only restores have taken the archive from a cluster, and none has used it.
+
+    All objects are then still as that cluster, or the restore that made it, has left them.
+    """
+    is_waiting = owner.cluster_id != cluster_id and cluster_id in owner.unused_ids
+    return is_waiting or owner.returns_to in tokens
+
+
 def refusal(owner: Link | None, tokens: Collection[Token], cluster_id: str) -> str | None:
     """Return why the archive is not this cluster's, as the end of a sentence about it. Return None if it is."""
     if owner is None:
         return MISSING if has_claimed(tokens) else UNCLAIMED
     if owner.cluster_id != cluster_id:
         taken = f"was taken over by a restore, as cluster {owner.cluster_id}"
-        if owner.returns_to in tokens:
+        if may_take_back(owner, tokens, cluster_id):
             return f"{taken}, which has not used it yet. Move the clients there, and stop this cluster. If the restore was a mistake, {RUN_TAKE}"
         if cluster_id in owner.former_ids:
-            return f"{taken}, and can't be taken back any more. Move the clients there, and stop this cluster"
+            return (
+                f"{taken}, and can't be taken back any more. Move the clients there, and stop this cluster. "
+                "If that cluster is gone, `raftlog restore` brings back what it has archived"
+            )
         return (
             f"belongs to cluster {owner.cluster_id}. If this cluster was restored from it, set archive.read.only=true, or restore again "
             "without --read-only. Otherwise correct archive.url: each cluster needs a place of its own"
@@ -118,7 +137,12 @@ def refusal(owner: Link | None, tokens: Collection[Token], cluster_id: str) -> s
     if owner.token in tokens:
         return None
     if tokens and owner.generation < min(tokens).generation:
-        return "is from before this cluster's last archive.claim. Connect the later one, or see `raftlog docs archive` to keep the records of both"
+        return "is from before this cluster's last archive.claim. Connect the later one, or keep both: see `raftlog docs archive-stores`"
     if tokens and owner.token[:2] < min(tokens)[:2]:
-        return f"is older than the one that this cluster has used. Connect the right one, or if that is lost, {RUN_TAKE}"
-    return f"is used by a copy of this cluster's directories. Stop one of the two clusters. If the other one is gone for good, {RUN_TAKE}"
+        return f"is older than the one that this cluster has used. Connect the right one, or if that is lost, {RUN_TAKE}. {PREVIEW}"
+    return (
+        "is used by a copy of this cluster's directories, and may have newer records than this cluster. "
+        "If these directories are from a backup or a snapshot, stop this cluster, and use `raftlog restore`. "
+        "If both copies run, stop one. "
+        f"To keep this cluster and give up what only the other copy has archived, {RUN_TAKE}. {PREVIEW}"
+    )

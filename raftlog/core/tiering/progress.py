@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 from msgspec import Struct
 
 from raftlog.core.tiering.envelope import StoredOffset
+from raftlog.core.tiering.moments import MomentId
 from raftlog.ids import LeaderEpoch, NodeId, Offset, TopicId
 
 PROGRESS: Final = "raftlog/progress/"
@@ -39,6 +40,8 @@ class Progress(Struct, frozen=True, kw_only=True):
     node_id: NodeId
     written_ms: int
     entries: list[Entry]
+    moment: MomentId | None = None  # The newest one that the broker knows. So a restore notices if it is missing.
+    moment_holder: str = ""  # From the keeper: what holds the next one back.
 
 
 class Position(NamedTuple):

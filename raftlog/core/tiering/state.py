@@ -42,7 +42,7 @@ ITEMS_BYTES_MAX: Final = 2**30  # A partition needs about 150 bytes.
 # A state has the settings that decide about records, groups and rights. Those about the machines and the number of replicas stay behind.
 _CARRIED: Final = re.compile(
     r"(log|offsets?|transaction(al)?|group|share|compression|errors|remote|producer|message|unclean|authorizer|super|schema)\..*"
-    r"|num\.partitions|auto\.create\..*|delete\.topic\..*|allow\.everyone\..*|archive\.(interval|exclude|deleted|schemas)\..*"
+    r"|num\.partitions|auto\.create\..*|delete\.topic\..*|allow\.everyone\..*|archive\.(interval|history|exclude|deleted|schemas)\..*"
 )
 _NOT_CARRIED: Final = re.compile(r"log\.dirs?|.*\.replication\.factor|.*\.min\.isr")
 
@@ -69,6 +69,7 @@ class Head(Struct, frozen=True, kw_only=True):
     written_ms: int
     left_out: tuple[str, ...] = ()  # The names of the dynamic broker configs that are secret.
     settings: dict[str, str] = {}  # In a state: those of its writer that a restored cluster needs, unless they have their defaults.
+    has_moments: bool = False  # In a state: all brokers keep what the moments in the archive need.
     is_deleted: bool = False  # In a note: a request has deleted the topic. Otherwise it is only missing, and its objects stay.
     progress: tuple[Progress, ...] = ()  # In a note: the brokers' last reports on the topic, which they soon delete.
 

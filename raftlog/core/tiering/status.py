@@ -34,7 +34,7 @@ class PartitionStatus(Struct, frozen=True, kw_only=True, gc=False):
     unarchived_ms: int  # For how long committed records have been waiting for the archive, at most: the most that can be lost now.
     is_age_known: bool  # Otherwise that time is only an estimate, and records from before this broker's election may be older.
     unarchived_bytes: int  # At most so many.
-    is_held: bool  # Only an open transaction keeps them back.
+    is_held: bool  # Only a transaction keeps them back, or has done so until a moment ago.
     remote: Stored  # All that the archive has of it.
     strays: Stored  # The part of that with records which the log lacks, as after an unclean election.
 
@@ -44,6 +44,7 @@ class Status(Struct, frozen=True, kw_only=True):
 
     partitions: tuple[PartitionStatus, ...]
     is_state_known: bool  # False for a new keeper, which can't know since when changes of the metadata have waited.
+    unrecorded_ms: int  # For how long changes have been waiting for a moment.
     is_claimed: bool  # False before the store has confirmed the claim, and while it refuses it.
     problems: Mapping[str, str]
     copies: Traffic

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple, TypeAlias
 
 from raftlog.ids import REMOTE_METADATA_TOPIC
-from raftlog.protocol.archive_report import CLAIM, DAMAGE, OUTAGE, PARTITION, REFUSED, TOPIC, UNEXPECTED, ArchiveReport, Problem
+from raftlog.protocol.archive_report import CLAIM, DAMAGE, FULL, OUTAGE, PARTITION, REFUSED, TOPIC, UNEXPECTED, ArchiveReport, Problem
 from raftlog.text.display import counted, duration_text, size_text
 
 from ..facts import Facts
@@ -16,12 +16,14 @@ from .disks import HORIZONS_S, disks_of
 
 Reports: TypeAlias = Mapping[int, ArchiveReport]
 
+FORESEEN_S_MAX: Final = 30 * 86_400  # A disk that lasts longer is no finding.
 MANUAL: Final = Fix("raftlog docs archive", "has the details")
 
 
 class _Advice(NamedTuple):
     what: str
     meaning: str
+    fixes: tuple[Fix, ...] = (MANUAL,)
 
 
 ADVICE: Final = {
@@ -29,6 +31,15 @@ ADVICE: Final = {
         "can't use the archive",
         "Writes and reads of local records continue, and nothing leaves the disks. Older records can't be read. "
         "Check the store or the mount, the network and the credentials; uploads catch up by themselves.",
+    ),
+    FULL: _Advice(
+        "can't write to the archive",
+        "New records have no backup, and tiered topics fill the disks. Nothing leaves a full archive by itself, not even deleted records. "
+        "Give the store more room, or give up what only an undo needs. Uploads then catch up.",
+        (
+            Fix("raftlog cluster archive --free", "shows the old moments, deleted topics and deleted records, and asks before it gives them up"),
+            MANUAL,
+        ),
     ),
     CLAIM: _Advice(
         "can't claim the archive",
@@ -84,7 +95,7 @@ def archive_notes(facts: Facts) -> Iterator[str]:
     if reason := _why_unknown(facts, writing):
         yield f"how much the archive {first.url} lacks is unknown, because {reason}"
         return
-    behind_ms = max(max(report.unarchived_ms, report.state_behind_ms) for report in writing.values())
+    behind_ms = max(max(report.unarchived_ms, report.state_behind_ms, report.moment_behind_ms) for report in writing.values())
     last = f"the last {_time_text(max(behind_ms, 1000))}"
     if any(report.problems for report in writing.values()):
         lacks = f"lacks {last}, and more if it has lost objects" if behind_ms else "has got all records, but may have lost objects"
@@ -138,10 +149,12 @@ def _problems(reports: Reports) -> Iterator[Finding]:
         for problem in report.problems:
             kind = problem.kind if problem.kind == UNEXPECTED or (problem.kind in ADVICE and problem.error not in outages) else OUTAGE
             found[kind, problem.work if kind in (DAMAGE, PARTITION) else ""].setdefault(node, problem)
+    if (FULL, "") in found:  # Work that waits for a write fails, too.
+        found = {key: problems for key, problems in found.items() if key not in ((OUTAGE, ""), (CLAIM, ""))}
     for (kind, _), problems in found.items():
         first = next(iter(problems.values()))
         text = f"{listed(problems, 'broker')} {ADVICE[kind].what}: {first.work} failed: {first.error}"
-        yield Finding(Level.PROBLEM, text, ADVICE[kind].meaning, (MANUAL,), _subjects(list(problems)), is_cause=True)
+        yield Finding(Level.PROBLEM, text, ADVICE[kind].meaning, ADVICE[kind].fixes, _subjects(list(problems)), is_cause=True)
 
 
 def _late(reports: Reports) -> Iterator[Finding]:
@@ -157,14 +170,21 @@ def _late(reports: Reports) -> Iterator[Finding]:
         if is_held:
             fixes = (Fix("raftlog transactions list", "shows the open ones"), Fix("raftlog transactions find-hanging", "finds those that never end"))
             yield Finding(
-                Level.WARNING, f"{text}, because of open transactions", f"{meaning} They wait until the transactions end.", fixes, tuple(names)
+                Level.WARNING, f"{text}, because of open transactions", f"{meaning} They are uploaded when the transactions end.", fixes, tuple(names)
             )
         else:
-            causes = "The store is down or too slow, or remote.log.manager.copy.max.bytes.per.second or a topic's remote.copy.lag.ms delays them."
+            causes = (
+                "The store is full, down or too slow, or remote.log.manager.copy.max.bytes.per.second or a topic's remote.copy.lag.ms delays them."
+            )
             yield Finding(Level.WARNING, text, f"{meaning} {causes}", (MANUAL,), tuple(names))
     if behind_ms := max((report.state_behind_ms for report in reports.values() if report.state_behind_ms > report.interval_ms), default=0):
         text = f"the archive lacks the changes of topics, configs, ACLs and users of at least the last {_time_text(behind_ms)}"
         yield Finding(Level.WARNING, text, "A restore would not have them.", (MANUAL,))
+    if moment_ms := max((report.moment_behind_ms for report in reports.values() if report.moment_behind_ms > report.interval_ms), default=0):
+        holders = [f", because {report.moment_holder}" for report in reports.values() if report.moment_holder]
+        text = f"the archive has no moment of the last {_time_text(moment_ms)}{''.join(holders[:1])}"
+        meaning = "A restore would move all groups back by that time, and nothing that was deleted since then leaves the archive."
+        yield Finding(Level.WARNING, text, meaning, (MANUAL,))
 
 
 def _filling(facts: Facts, reports: Reports) -> Iterator[Finding]:
@@ -172,6 +192,8 @@ def _filling(facts: Facts, reports: Reports) -> Iterator[Finding]:
     for disk in disks_of(facts.directories or ()):
         if (pace := sum(paces.get((directory.broker, directory.path), 0) for directory in disk)) > 0:
             nodes, free = list(dict.fromkeys(directory.broker for directory in disk)), min(directory.free_bytes or 0 for directory in disk)
+            if free / pace > FORESEEN_S_MAX:
+                continue
             yield Finding(
                 Level.PROBLEM if free / pace < HORIZONS_S[0][1] else Level.WARNING,
                 f"while uploads are behind, the disk of {listed(nodes, 'broker')} lasts for {duration_text(free / pace)}",

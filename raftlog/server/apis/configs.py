@@ -23,7 +23,7 @@ from raftlog.config.node import KEYS, key_of
 from raftlog.config.topic import KEYS as TOPIC_KEYS
 from raftlog.config.topic import TopicKey
 from raftlog.config.types import ConfigKey, SettingKey, UpdateMode, text_of
-from raftlog.core.controller import configs
+from raftlog.core.controller import configs, tiering
 from raftlog.core.controller.config_changes import changes_of, check_broker_changes, node_id_of, problems_of
 from raftlog.core.controller.configs import CONFIG_KEYS
 from raftlog.core.controller.topics import check_topic_name
@@ -37,9 +37,10 @@ from raftlog.extras import install_command
 from raftlog.ids import MACHINE_CONFIG_PREFIX, TopicName
 from raftlog.network.connection import RequestContext, Response
 from raftlog.network.security.certificates import check_listeners
-from raftlog.protocol import archive_report, aside_report, health_report, scrub_report
+from raftlog.protocol import archive_questions, archive_report, aside_report, health_report, scrub_report
 from raftlog.protocol.acls import Operation, ResourceType
 from raftlog.protocol.apis import ApiKey
+from raftlog.protocol.archive_questions import Answer
 from raftlog.protocol.archive_report import ArchiveReport
 from raftlog.protocol.aside_report import AsideReport
 from raftlog.protocol.clocks import CONFIG_NAME as CLOCK_CONFIG_NAME
@@ -74,8 +75,12 @@ class ConfigHandlers:
         health: Callable[[], health_report.HealthReport] = health_report.HealthReport,
         scrub: Callable[[], ScrubReport] | None = None,
         archive: Callable[[], Awaitable[ArchiveReport]] | None = None,
+        ask_archive: Callable[[str], Awaitable[Answer]] | None = None,
+        moment_step: Callable[[RequestContext, str], Awaitable[list[str]]] | None = None,
     ) -> None:
         self._archive = archive
+        self._ask_archive = ask_archive
+        self._moment_step = moment_step
         self._clocks = clocks
         self._dynamic = dynamic
         self._set_aside = set_aside
@@ -103,11 +108,15 @@ class ConfigHandlers:
     async def describe_configs(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
         """Answer DescribeConfigs. All resources are described by the same metadata image."""
         description = _Description(self._dynamic, self._metadata.image, request)
-        results, archive = [], ""
+        results, archive, answered = [], "", dict[str, str]()
         for count, resource in enumerate(request.resources, 1):
             result: dict[str, Any] = {"resource_type": resource.resource_type, "resource_name": resource.resource_name, "error_message": ""}
             try:
                 wanted = set(resource.configuration_keys or ())
+                if self._moment_step is not None and (step := _moment_step_in(resource)):
+                    result["configs"] = [_report(archive_report.MOMENT_CONFIG_PREFIX, value) for value in await self._moment_step(context, step)]
+                    results.append(result)
+                    continue
                 entries = description.entries(resource.resource_type, resource.resource_name)
                 result["configs"] = [entry for entry in entries if entry["name"] in wanted] if wanted else entries
                 if resource.resource_type == RESOURCE_BROKER and resource.resource_name:
@@ -122,6 +131,7 @@ class ConfigHandlers:
                     if archive_report.CONFIG_NAME in wanted and self._archive is not None:
                         archive = archive or (await self._archive()).format()  # A request may name the broker many times.
                         result["configs"].append(_report(archive_report.CONFIG_NAME, archive))
+                    result["configs"] += await self._answers(wanted, answered)
                 if wanted and resource.resource_type == RESOURCE_BROKER:
                     result["configs"] += description.machines(wanted)
             except ApiError as error:
@@ -130,6 +140,23 @@ class ConfigHandlers:
             if count % RESOURCES_PER_TURN == 0:
                 await asyncio.sleep(0)
         return {"results": results}
+
+    async def _answers(self, wanted: set[str], answered: dict[str, str]) -> list[dict[str, Any]]:
+        """Answer the questions about the archive among `wanted`, each once in a request."""
+        if self._ask_archive is None:
+            return []
+        questions = sorted(wanted & archive_questions.QUESTIONS)
+        for question in questions:
+            if question not in answered:
+                answered[question] = (await self._ask_archive(question)).format()
+        return [_report(question, answered[question]) for question in questions]
+
+
+def _moment_step_in(resource: Fields) -> str | None:
+    """Return the question of a broker that records a moment of the archive, or None."""
+    names: list[str] = list(resource.configuration_keys or ())
+    is_step = resource.resource_type == RESOURCE_BROKER and len(names) == 1 and names[0].startswith(archive_report.MOMENT_CONFIG_PREFIX)
+    return names[0] if is_step else None
 
 
 def _report(name: str, text: str) -> dict[str, Any]:
@@ -192,6 +219,9 @@ class _Description:
 
     def _of_topic_key(self, key: TopicKey, overrides: Mapping[str, str]) -> dict[str, Any]:
         values = self._configs.topic(key, overrides)
+        if key.name == tiering.ENABLE and key.name in overrides:
+            values = tiering.described(self._image, overrides[key.name], values)
+            return self._entry(key, values[0].value if values else "false", values)
         is_override = bool(values) and values[0].source is ConfigSource.TOPIC
         return self._entry(key, values[0].value if is_override else text_of(key.default_by(self._in_force)), values)
 
@@ -268,6 +298,8 @@ def _altered(before: MetadataImage, request: Fields, answer: Fields, *, incremen
         if key in accepted:
             present = before.configs.get(key, {})
             wanted[key] = changes_of(resource, present, CONFIG_KEYS[key[0]], incremental=incremental)
+            if resource.resource_type == RESOURCE_TOPIC:
+                wanted[key] = tiering.staying_tiered(before, present, wanted[key], incremental=incremental)
 
     def shown(image: MetadataImage) -> bool:
         for key, changes in wanted.items():
@@ -300,7 +332,16 @@ INCREMENTAL_ALTER_CONFIGS: Final = Api(
 class AlterConfigHandlers:
     """Checks changes, changes the log levels of this process, and forwards the rest."""
 
-    def __init__(self, dynamic: DynamicSettings, *, forwarding: Forwarding, metadata: MetadataFollower, access: Access | None) -> None:
+    def __init__(
+        self,
+        dynamic: DynamicSettings,
+        *,
+        forwarding: Forwarding,
+        metadata: MetadataFollower,
+        access: Access | None,
+        order_archive: Callable[[str], None] | None = None,
+    ) -> None:
+        self._order_archive = order_archive
         self._dynamic = dynamic
         self._node_id = dynamic.static.node_id
         self._forwarding = forwarding
@@ -374,6 +415,8 @@ class AlterConfigHandlers:
         if kind == RESOURCE_BROKER:
             if name and node_id_of(name) != self._node_id:
                 raise InvalidRequest(f"Unexpected broker id, expected {self._node_id}, but received {name}")
+            if name and incremental and [config.name for config in resource.configs] == [archive_questions.ORDER]:
+                return self._obey(context, resource.configs[0].value or "", validate_only=validate_only)
             present = self._metadata.image.configs.get((kind, name), EMPTY)
             changes = changes_of(resource, present, KEYS, incremental=incremental)
             check_broker_changes(changes, per_broker=bool(name))
@@ -387,6 +430,16 @@ class AlterConfigHandlers:
         elif kind not in CONFIG_KEYS:
             raise InvalidRequest(f"Unknown resource type {kind}")
         return None
+
+    def _obey(self, context: RequestContext, order: str, *, validate_only: bool) -> Outcome:
+        """Carry out an order for this broker's archive. Nothing is stored."""
+        if self._access is not None:
+            self._access.require(context, Operation.ALTER_CONFIGS, ResourceType.CLUSTER)
+        if self._order_archive is None:
+            raise InvalidRequest(f"Broker {self._node_id} has no archive.")
+        if not validate_only:
+            self._order_archive(order)
+        return DONE
 
 
 def _concerns_listeners(resource: Fields) -> bool:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import Collection, Mapping, Sequence
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 from raftlog.broker.replication.replicas import ReplicaManager
 from raftlog.environment import Files, Space
@@ -29,10 +29,17 @@ UNKNOWN_SPACE: Final = Space(-1, -1)
 _Deletion = tuple[TopicPartition, Offset | asyncio.Future[Offset] | ApiError]
 
 
+class BeforeDeletion(Protocol):
+    """Waits a little if the archive is about to upload records of these partitions."""
+
+    async def __call__(self, partitions: Collection[TopicPartition], *, timeout_ms: int) -> None: ...
+
+
 class LogAdminHandlers:
     """Deletes records of partitions that this broker leads, and describes all logs that it hosts."""
 
-    def __init__(self, *, replicas: ReplicaManager, logs: LogManager, files: Files) -> None:
+    def __init__(self, *, replicas: ReplicaManager, logs: LogManager, files: Files, before_deletion: BeforeDeletion | None = None) -> None:
+        self._before_deletion = before_deletion
         self._replicas = replicas
         self._logs = logs
         self._files = files
@@ -53,6 +60,9 @@ class LogAdminHandlers:
         Errors are per partition: OFFSET_OUT_OF_RANGE beyond the high watermark, POLICY_VIOLATION if cleanup.policy does not
         include delete, INVALID_TOPIC for an internal topic, REQUEST_TIMED_OUT if a replica lags. Source: KIP-107, KIP-204.
         """
+        if self._before_deletion is not None:
+            names = {TopicPartition(topic.name, item.partition_index) for topic in request.topics for item in topic.partitions}
+            await self._before_deletion(names, timeout_ms=request.timeout)
         topics = [(topic.name, [self._delete(topic.name, item, request) for item in topic.partitions]) for topic in request.topics]
         waiting = [outcome for _, deletions in topics for _, outcome in deletions if isinstance(outcome, asyncio.Future)]
         if waiting:

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from raftlog.config.node import Settings
 from raftlog.core.controller import topics
-from raftlog.core.controller.tiering import ENABLE
+from raftlog.core.controller.tiering import BY_DEFAULT, ENABLE
 from raftlog.core.metadata.image import MetadataImage, Topic
 from raftlog.errors import ErrorCode
 from raftlog.protocol.acls import Operation, ResourceType
@@ -88,7 +88,7 @@ def _correct_created(names: set[str], before: MetadataImage, image: MetadataImag
 
 def _is_as_requested(topic: Topic, overrides: Mapping[str, str], asked: Fields) -> bool:
     configs = {config.name: config.value for config in asked.configs}
-    if dict(overrides) not in (configs, {ENABLE: "true", **configs}):  # The cluster may tier its new topics.
+    if dict(overrides) not in (configs, {ENABLE: BY_DEFAULT, **configs}, {ENABLE: "true", **configs}):  # The cluster may tier its new topics.
         return False
     replicas = {number: tuple(partition.replicas) for number, partition in topic.partitions.items()}
     if asked.assignments:

@@ -91,12 +91,13 @@ class TransactionHandlers:
         name, producer = request.transactional_id, Producer(request.producer_id, request.producer_epoch)
         committed, client_version = request.committed, _client_version(context.api_version)
         try:
-            following = await self._coordinators.decide_producer(
-                name,
-                lambda shard, context, new_id: shard.end(
-                    name, producer, committed=committed, client_version=client_version, new_id=new_id, context=context
-                ),
-            )
+            async with self._coordinators.commit_pause.passing():
+                following = await self._coordinators.decide_producer(
+                    name,
+                    lambda shard, context, new_id: shard.end(
+                        name, producer, committed=committed, client_version=client_version, new_id=new_id, context=context
+                    ),
+                )
         except ApiError as error:
             return {"error_code": _known_code(context.api_version, error.code)}
         answer = {"error_code": ErrorCode.none}

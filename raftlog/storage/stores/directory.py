@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import errno
 import os
 import re
 import sys
@@ -17,7 +18,7 @@ from pathlib import Path
 from typing import BinaryIO, Final, TypeVar
 
 from raftlog.environment import Buffer, StoredObject
-from raftlog.errors import ObjectMissing, StoreError
+from raftlog.errors import ObjectMissing, StoreError, StoreFull
 from raftlog.storage.stores.drafts import DRAFTS, Draft, sync_folder
 from raftlog.storage.stores.keys import checked_key, checked_prefix
 from raftlog.storage.stores.threads import Threads
@@ -31,6 +32,7 @@ _OTHER_FOLDERS: Final = frozenset(
     {DRAFTS, "lost+found", "System Volume Information", "$RECYCLE.BIN", "#recycle", "@eaDir", ".snapshot", ".zfs", ".Trashes", ".fseventsd"}
 )
 _OTHER_FILES: Final = ("._", ".DS_Store", ".nfs", ".smb", "Thumbs.db", "desktop.ini")
+_NO_ROOM: Final = (errno.ENOSPC, errno.EDQUOT)
 _LONG_NAME: Final = re.compile(r"(?<![^/])[^/]{200}(?=[^/]{56})")
 _SPLIT_NAME: Final = re.compile(r"(?<![^/])([^/]{200})\+/")
 
@@ -50,6 +52,8 @@ class DirectoryStore:
         try:
             return await self._threads.run(partial(self._in_root, action))
         except OSError as error:
+            if error.errno in _NO_ROOM:
+                raise StoreFull(f"the archive {self._name} is full: {error.strerror}") from None
             hint = "; only the user of the brokers has access to an archive's files" if isinstance(error, PermissionError) else ""
             raise StoreError(f"{os.path.join(self._name, key)}: {error.strerror or error}{hint}") from None
         except UnicodeError:

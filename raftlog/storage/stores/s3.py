@@ -19,7 +19,7 @@ from obstore.exceptions import BaseError
 
 from raftlog.config.archive_url import Bucket
 from raftlog.environment import Buffer, StoredObject
-from raftlog.errors import ConfigError, ObjectMissing, StoreError
+from raftlog.errors import ConfigError, ObjectMissing, StoreError, StoreFull
 from raftlog.storage.stores.keys import checked_key, checked_prefix
 from raftlog.storage.stores.s3_access import Access
 
@@ -34,8 +34,14 @@ ABORT_S_MAX: Final = 2  # So long does `close` wait for the server to drop unfin
 KEYS_PER_SLICE: Final = 500
 DELETES_AT_ONCE: Final = 10  # If the server takes one key per request.
 
+_NO_ROOM: Final = re.compile("QuotaExceeded|StorageFull|InsufficientStorage")  # In an error's code.
+_INSUFFICIENT_STORAGE: Final = 507
+_BUCKET_IN_HOST: Final = "it needs the bucket in the host name: set archive.s3.bucket.in.host=true"
 _HINTS: Final[dict[int | str, str]] = {  # By the error's code, or else by its status.
     "InvalidObjectState": "the object is in a cold storage class: copy it to the standard class, and let no lifecycle rule move objects",
+    "SecondLevelDomainForbidden": _BUCKET_IN_HOST,
+    "PathStyleDomainForbidden": _BUCKET_IN_HOST,
+    "VirtualHostDomainRequired": _BUCKET_IN_HOST,
     "NotImplemented": "it lacks a part of the S3 API",
     301: "check archive.s3.region",
     400: "check archive.s3.region and archive.s3.endpoint",
@@ -120,6 +126,8 @@ class S3Store:
             return ObjectMissing(f"{where} is missing")
         answer = " ".join(found[1] for found in (status, code) if found)
         name = code[1] if code else ""
+        if number == _INSUFFICIENT_STORAGE or _NO_ROOM.search(name):
+            return StoreFull(f"the archive {self._bucket} is full: the server answered {answer}")
         hint = _HINTS.get(name) or _HINTS.get(number)
         error = _Answered(f"{where}: the server answered {answer}" + (f"; {hint}" if hint else "") + ("" if code else _proxy_hint(self._endpoint)))
         error.status, error.code = number, name
@@ -288,6 +296,9 @@ def _client(bucket: Bucket, access: Access, *, silence_s_max: int, **more: objec
     is_plain = access.endpoint.startswith("http:")
     # Without TLS, only the signed hash of the content lets the server notice damage on the way.
     config: Any = {"endpoint": access.endpoint, "region": access.region, "unsigned_payload": not is_plain, **access.credentials, **more}
+    if access.has_bucket_in_host:
+        scheme, _, host = access.endpoint.partition("://")
+        config |= {"endpoint": f"{scheme}://{bucket.name}.{host}", "virtual_hosted_style_request": True}
     times = {"connect_timeout": CONNECT_S_MAX, "read_timeout": silence_s_max, "timeout": REQUEST_S_MAX}
     options: Any = {"allow_http": is_plain} | {name: timedelta(seconds=time_s) for name, time_s in times.items()}
     if access.authorities is not None:

@@ -5,8 +5,10 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from ipaddress import ip_address
 from pathlib import Path
 from typing import Final
+from urllib.parse import urlsplit
 
 from raftlog.config.archive import ArchiveSettings
 from raftlog.config.archive_url import check_endpoint
@@ -28,6 +30,7 @@ _OF_ROLES: Final = (
 class Access:
     endpoint: str
     region: str
+    has_bucket_in_host: bool = False  # Otherwise the path of each request names it.
     authorities: bytes | None = field(repr=False)  # As PEM.
     credentials: Mapping[str, str] = field(repr=False)  # As options of obstore. They include keys unless `instance` was chosen.
 
@@ -58,7 +61,23 @@ def access_of(settings: ArchiveSettings, environ: Mapping[str, str]) -> Access:
     if not re.fullmatch("[A-Za-z0-9_-]+", region):
         raise ConfigError("the region of the bucket must be a name such as eu-central-1: set archive.s3.region")
     endpoint = endpoint or f"https://s3.{region}.amazonaws.com"
-    return Access(endpoint=endpoint.rstrip("/"), region=region, authorities=_read(settings.archive_s3_ca_location), credentials=credentials)
+    if settings.archive_s3_bucket_in_host and _has_ip_address(endpoint):
+        raise ConfigError("archive.s3.bucket.in.host needs an endpoint with a name, not an IP address")
+    return Access(
+        endpoint=endpoint.rstrip("/"),
+        region=region,
+        has_bucket_in_host=settings.archive_s3_bucket_in_host,
+        authorities=_read(settings.archive_s3_ca_location),
+        credentials=credentials,
+    )
+
+
+def _has_ip_address(endpoint: str) -> bool:
+    try:
+        ip_address(urlsplit(endpoint).hostname or "")
+    except ValueError:
+        return False
+    return True
 
 
 def _checked(names: str, key_id: str | None, secret: str | None, token: str | None = None) -> dict[str, str]:

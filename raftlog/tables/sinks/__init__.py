@@ -2,6 +2,7 @@
 
 sink.py           start here: reads, sorts out bad records, and commits
 bad_records.py    their rows and reasons; repair.py moves them into the main table
+truncations.py    notices records that a restore or an election has replaced
 
 Columns
 layout.py         the columns of a table, and how they grow

@@ -26,12 +26,15 @@ import pyarrow as pa
 from deltalake import CommitProperties, DeltaTable, Transaction, WriterProperties, write_deltalake
 from deltalake.exceptions import CommitFailedError, DeltaError, TableNotFoundError
 
+from raftlog.ids import NO_LEADER_EPOCH
+
 from ..columns import OFFSET, PARTITION, TIMESTAMP
 from .layout import Layout
 from .partitions import days_of
 from .store import ERRORS_SUFFIX, LAYOUT_PROPERTY, SMALL_FILES_MIN, TOPIC_ID, TOPIC_PROPERTY, State, Store
 
 APPLICATION: Final = "raftlog"
+EPOCH_FACTOR: Final = 2**31
 LAYOUT_MARK: Final = "layout "  # Engines may parse metadata that is JSON, and store it in another form.
 FILE_BYTES: Final = 16 * 2**20  # Small files are merged up to this size.
 SMALL_FILE_BYTES: Final = FILE_BYTES // 4
@@ -77,7 +80,8 @@ class DeltaStore(Store):
         last_id = topic_id if next(iter(topics)) == _hash_of(topic_id) else None
         offsets, layout = topics.pop(_hash_of(topic_id), {}), self._layout(properties[LAYOUT_PROPERTY])
         repaired_count = table.transaction_version(f"{APPLICATION}:repaired") or 0
-        state = State(last_id, offsets, layout, properties.get(TOPIC_PROPERTY), self._number(table, "bad"), repaired_count)
+        epochs = {} if last_id is None else _epochs_of(table, offsets)
+        state = State(last_id, offsets, layout, properties.get(TOPIC_PROPERTY), self._number(table, "bad"), repaired_count, epochs)
         self._other_topics, self._known = topics, (self._table.metadata().id, self._table.version(), topic_id)
         return state
 
@@ -193,6 +197,8 @@ class DeltaStore(Store):
         for n, (topic_hash, offsets) in enumerate(topics.items()):
             numbers |= {f"{n}:id": topic_hash, f"{n}:partitions": len(offsets)}
             numbers |= {f"{n}:{partition}": offset for partition, offset in offsets.items()}
+        for partition, offset in state.offsets.items():
+            numbers[f"epoch:{partition}"] = _epoch_number(state.epochs.get(partition, NO_LEADER_EPOCH), offset)
         actions = [Transaction(f"{APPLICATION}:{name}", number) for name, number in numbers.items()]
         return CommitProperties(max_commit_retries=0, app_transactions=actions)
 
@@ -205,6 +211,21 @@ class DeltaStore(Store):
     def _offsets_from(self, topic_id: str, partition: int, start: int) -> pa.ChunkedArray:
         filters = [(TOPIC_ID, "=", topic_id), (PARTITION, "=", partition), (OFFSET, ">=", start)]
         return self._table.to_pyarrow_table(columns=[OFFSET], filters=filters, engine="datafusion")[OFFSET]
+
+
+def _epoch_number(epoch: int, offset: int) -> int:
+    """An earlier release moves the offset and leaves this number. So it has the offset's low bits, and counts only with them."""
+    return (epoch + 1) * EPOCH_FACTOR + offset % EPOCH_FACTOR
+
+
+def _epochs_of(table: Any, offsets: Mapping[int, int]) -> dict[int, int]:
+    epochs = {}
+    for partition, offset in offsets.items():
+        number = table.transaction_version(f"{APPLICATION}:epoch:{partition}") or 0
+        epoch = number // EPOCH_FACTOR - 1
+        if epoch != NO_LEADER_EPOCH and number == _epoch_number(epoch, offset):
+            epochs[partition] = epoch
+    return epochs
 
 
 def _hash_of(topic_id: str) -> int:

@@ -147,7 +147,8 @@ class IcebergStore(Store):
         if found.get("rewrite_count", 0) < layout.rewrite_count:  # A rollback leaves the schema, whose new columns those rows lack.
             raise ValueError("the table was set back to before a column changed its type or name; set it to a later snapshot, or choose a new table")
         last_id = topic_id if found["topic_id"] == topic_id else None
-        return State(last_id, offsets, layout, table.properties.get(TOPIC_PROPERTY), found["bad_count"], found.get("repaired_count", 0))
+        epochs = {} if last_id is None else {int(partition): epoch for partition, epoch in found.get("epochs", {}).items()}
+        return State(last_id, offsets, layout, table.properties.get(TOPIC_PROPERTY), found["bad_count"], found.get("repaired_count", 0), epochs)
 
     def _occupied(self, file: Path) -> ClientError:
         newest = max(self._directory.glob("metadata/*.metadata.json"), key=lambda path: (len(path.name), path.name), default=None)
@@ -266,7 +267,7 @@ class IcebergStore(Store):
     def _offsets_of(self, state: State, last_row: Row | None) -> dict[str, str]:
         found = {"topic_id": state.topic_id, "offsets": dict(state.offsets), "last_row": last_row, "other_topics": self._other_topics}
         counts = {"bad_count": state.bad_count, "repaired_count": state.repaired_count, "rewrite_count": state.layout.rewrite_count}
-        return {OFFSETS_PROPERTY: json.dumps(found | counts)}
+        return {OFFSETS_PROPERTY: json.dumps(found | counts | {"epochs": dict(state.epochs)})}
 
     def _tidy(self) -> None:
         for tasks, rows in self._small_files():

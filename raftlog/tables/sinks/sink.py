@@ -40,6 +40,7 @@ from .reading import LayoutReader
 from .repair import Repair
 from .retyping import changes_between, retyped_rows
 from .store import BUFFER_BYTES, Overtaken, State, Store
+from .truncations import Position, Truncations, UnknownEpoch, positions_of, retire_bad_records
 
 PAUSE_S: Final = 1.0  # The sink waits so long before it looks for new records, or tries again.
 DOUBT_S: Final = 30.0  # A broker that has missed a change may lack the topic or its newest records. The sink believes it after this time.
@@ -50,7 +51,7 @@ MANY_SHARE: Final = 0.1  # From this share of a commit, its bad records are many
 
 @dataclass(frozen=True, kw_only=True)
 class Options:
-    """With `accepts_loss`, the sink continues after records were deleted before it read them.
+    """With `accepts_loss`, the sink continues after records were deleted before it read them, or replaced after that.
 
     With `repairs`, it then adds the bad records that fit now. That needs `until_end`.
     """
@@ -136,6 +137,8 @@ class Sink:
         self._former_ids: set[TopicId] = set()
         self._reader = LayoutReader(client, self._topic, store, options.registry)
         self._columns = ColumnChoice(self._reader, store, change=self._change, commit=self._commit, warn=warn)
+        self._truncations = Truncations(client, topic, warn)
+        self._is_compared = False  # True if the leaders have confirmed the positions since the tables were loaded.
         self._is_declared = False  # Types are declared once. Otherwise, two sinks could undo each other's changes for ever.
         self._repaired_count = 0  # It includes the rows that wait for their commit.
         self.repaired = Repaired()
@@ -178,12 +181,12 @@ class Sink:
                 self._events.warn(f"{self._store.place}: another sink has written to it, or a table was set back; continuing from there")
             except NotAuthorized:
                 raise
-            except (Unreachable, Refused, Failing, _Doubt) as error:
+            except (Unreachable, Refused, Failing, _Doubt, UnknownEpoch) as error:
                 now_s = time.monotonic()
                 if failing_s is None:
                     self._events.warn(f"{error}; trying again")
                 failing_s = failing_s or now_s
-                doubting_s = doubting_s or now_s if isinstance(error, _Doubt | NotFound) else None
+                doubting_s = doubting_s or now_s if isinstance(error, _Doubt | NotFound | UnknownEpoch) else None
                 if now_s - (doubting_s or (failing_s if self._options.until_end else now_s)) > DOUBT_S:
                     raise
                 with suppress(Overtaken):
@@ -216,6 +219,7 @@ class Sink:
         if self._store.state is None and not self._create(scanner):
             return True
         self._declare()
+        self._compare()
         while not self._scan(scanner):
             pass
         if self._options.until_end or time.monotonic() >= self._due_s:
@@ -236,14 +240,48 @@ class Sink:
             self._is_loaded, self._refresh_due_s = True, time.monotonic() + self._options.interval_s
 
     def _scan(self, scanner: Scanner) -> bool:
-        """Add the unread records. Return False as soon as new columns need smaller chunks."""
+        """Add the unread records. Return False as soon as new columns need smaller chunks, or the offsets have moved back."""
         table = self._reader.table
         with closing(scanner.chunks(self._unread(), rows_max=table.rows_max, part_bytes=table.part_bytes)) as chunks:
             for raw, covered in chunks:
-                if not self._add(raw):
+                if self._go_back(self._truncations.before_new_epochs(scanner, covered)):
                     return False
-                self._offsets |= {partition: each.stop for partition, each in covered.items()}
+                try:
+                    if not self._add(raw):
+                        return False
+                    self._offsets |= {partition: each.stop for partition, each in covered.items()}
+                finally:  # Before a bad record, `_add` moves the offsets and raises.
+                    self._truncations.follow(scanner, {partition: self._offsets[partition] for partition in covered})
                 self._commit_if_full()
+        return True
+
+    def _compare(self) -> None:
+        """Look for truncations in all partitions after a load, and later in those that have become too short."""
+        if not self._is_compared:
+            self._go_back(self._truncations.positions(self._topic.offsets))
+            self._go_back({partition: each for partition, each in positions_of(self.errors.state).items() if partition in self._done})
+            self._is_compared = True
+        short = [partition for partition, kept in self._topic.offsets.items() if self._offsets.get(partition, 0) > kept.stop]
+        self._go_back(self._truncations.positions(short))
+
+    def _go_back(self, positions: Mapping[int, Position]) -> bool:
+        """Return False if the logs still have these positions. Otherwise stop, or continue where they were cut off."""
+        found = self._truncations.find(positions, accepts_loss=self._options.accepts_loss)
+        if not found:
+            return False
+        self._commit()
+        self._store.refresh(self._topic_id)  # Another sink may have gone back already.
+        for truncation in found:
+            self._lose(truncation.problem)
+        self._is_loaded = False
+        retire_bad_records(self.errors, self._topic_id, found)
+        self._is_loaded = True
+        for partition, end_offset, _ in found:
+            self._offsets[partition] = min(self._offsets.get(partition, 0), end_offset)
+            if partition in self._done:
+                self._done[partition] = self._done[partition][self._done[partition] < end_offset]
+        self._truncations.forget_moved(self._offsets)
+        self._commit()
         return True
 
     def _commit_if_full(self) -> None:
@@ -290,6 +328,8 @@ class Sink:
                 made = " and ".join(map(str, state.layout.partition_by)) or "nothing"
                 raise InvalidArgument(f"the sink has partitioned {self._store.place} by {made}; --partition-by can't change an existing table")
             self._offsets = dict(state.offsets) or self._starts()
+            self._truncations.begin(state)
+            self._is_compared = False
             self._done = {
                 partition: self.errors.offsets_from(self._topic_id, partition=partition, start=self._offsets.get(partition, 0)).to_numpy()
                 for partition, offset in (ahead.offsets.items() if ahead else ())
@@ -341,7 +381,8 @@ class Sink:
 
     def _state(self) -> State:
         layout = self._reader.layout
-        return State(self._topic_id, dict(self._offsets), layout, self._topic.name, self._bad_count, self._repaired_count)
+        epochs = self._truncations.epochs_at(self._offsets)
+        return State(self._topic_id, dict(self._offsets), layout, self._topic.name, self._bad_count, self._repaired_count, epochs)
 
     def _change(self, layout: Layout) -> None:
         """Commit new columns. If a column changes, all rows are written again. Raises Overtaken."""
@@ -437,7 +478,9 @@ class Sink:
             known = self.errors.state.offsets if self.errors.state else {}
             offsets = {partition: max(known.get(partition, 0), self._offsets.get(partition, 0)) for partition in {*known, *self._offsets}}
             removed_count = self.errors.state.repaired_count if self.errors.state else 0
-            self.errors.commit(State(self._topic_id, offsets, Layout(), None, self._bad_count + len(bad), removed_count), bad)
+            ahead = {partition: each.epoch for partition, each in positions_of(self.errors.state).items() if each.offset == offsets[partition]}
+            epochs = ahead | self._truncations.epochs_at(offsets)
+            self.errors.commit(State(self._topic_id, offsets, Layout(), None, self._bad_count + len(bad), removed_count, epochs), bad)
         self._store.commit(self._state(), rows)
         self.repaired.added += min(len(rows), self._repaired_count - before.repaired_count)
         self._is_loaded, self._due_s = True, time.monotonic() + self._options.interval_s

@@ -37,6 +37,7 @@ class State(NamedTuple):
     topic_name: str | None = None  # It never changes. A table of bad records has none.
     bad_count: int = 0  # So many records, of all topics, were added to the table of bad records. Both tables keep this number.
     repaired_count: int = 0  # So many of them were moved to the main table. See repair.py.
+    epochs: Mapping[int, int] = {}  # The leader epoch of the record before each offset, if it is known. See truncations.py.
 
 
 class Overtaken(Exception):

@@ -23,6 +23,7 @@ TIMEOUT_MS: Final = 30_000  # For each request.
 FETCH_BYTES: Final = 16 * 1024 * 1024
 REQUESTS_AT_ONCE_MAX: Final = 8
 EMPTY_FETCHES_MAX: Final = 60  # In a row. A leader that waits for its archive answers without records after half a second.
+TIERED: Final = "remote.storage.enable"
 SET_FOR_TOPIC: Final = 1  # The source of a config that is not a default.
 
 
@@ -60,7 +61,7 @@ async def copy_cluster(servers: str, patterns: Iterable[str], *, newest: int | N
         topics = {}
         for name in names:
             keys = [TopicPartition(name, index) for index in range(len(known[name].partitions))]
-            is_tiered = configs[name].get("remote.storage.enable", "").lower() == "true"
+            is_tiered = configs[name].get(TIERED) == "true"
             copies = await asyncio.gather(*(source.partition(key, newest, is_tiered=is_tiered) for key in keys))
             topics[name] = TopicCopy(configs[name], copies)
         return ClusterCopy(topics, await source.offsets(frozenset(names)))
@@ -91,6 +92,8 @@ class _Source:
             self._brokers.check(result.error_code, about=f"the configs of {result.resource_name} can't be read")
             overrides = (config for config in result.configs if config.config_source == SET_FOR_TOPIC and config.value is not None)
             found[result.resource_name] = {config.name: config.value for config in overrides}
+            if any(config.name == TIERED and config.value == "true" for config in result.configs):
+                found[result.resource_name][TIERED] = "true"  # It may be so by the cluster's default.
         return found
 
     async def partition(self, key: TopicPartition, newest: int | None, *, is_tiered: bool) -> PartitionCopy:

@@ -28,6 +28,7 @@ from raftlog.core.log.epochs import EpochCache
 from raftlog.core.log.producers import ProducerStates
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.core.tiering import records
+from raftlog.core.tiering.merging import is_merged
 from raftlog.core.tiering.objects import INDEXES, MANIFEST, Indexes, Manifest, key_of
 from raftlog.datadir import plugin_settings
 from raftlog.ids import REMOTE_METADATA_TOPIC
@@ -306,3 +307,25 @@ def test_a_new_replica_begins_after_the_segments_of_the_other_system(tmp_path: P
                     Consumer({"bootstrap.servers": cluster.bootstrap_servers, "group.id": "none", "enable.partition.eof": True})
                 ) as consumer:
                     assert [int(value[:5]) for _, _, _, value, _ in read(consumer, TopicPartition(ORDERS, 0, 0))] == list(range(count))
+
+
+@pytest.mark.long
+def test_kafka_reads_merged_segments_of_a_topic_that_is_tiered_by_default(tmp_path: Path) -> None:
+    def segment_ids() -> list[bytes]:
+        return [manifest.described()[1].id for manifest in shop.manifests(of_kafka=False)]
+
+    settings = {"archive.interval.ms": "500", "log.remote.storage.enable": "true"}
+    shop = Shop(tmp_path, settings | {"archive.url": str(tmp_path / "bucket" / "shop")})
+    configs = {name: value for name, value in TIERED.items() if name != "remote.storage.enable"}
+    with shop.on_raftlog():
+        shop.admin.create_topic(ORDERS, partitions=len(PARTITIONS), configs=configs)
+        shop.write(7, waits_for_uploads=True)
+        count = len(segment_ids())
+        shop.admin.alter_configs("topic", ORDERS, configs={"segment.bytes": 4 * 2**20})
+        eventually(lambda: sum(map(is_merged, segment_ids())) == len(PARTITIONS), "the merges")
+        eventually(lambda: len(segment_ids()) <= count - 3 * len(PARTITIONS), "the deletions")
+        shop.check_records()
+    shop.migrate("to-kafka", "kafka.properties", {})
+    with shop.on_kafka():
+        eventually(lambda: shop.offsets("latest-tiered") == {shop.end_offset - 1}, "Kafka to find the segments")
+        shop.check_records()

@@ -35,7 +35,7 @@ def work(reader: Consumer, worker: ShareConsumer, values: list[bytes]) -> None:
     assert done == values
 
 
-def test_a_consumer_group_and_a_share_group_continue_at_the_restored_end(tmp_path: Path) -> None:
+def test_a_consumer_group_and_a_share_group_skip_no_record(tmp_path: Path) -> None:
     (archive := tmp_path / "archive").mkdir()
     with Cluster(1, {"archive.url": str(archive), **QUICK}) as cluster, Admin(cluster.bootstrap_servers, timeout_s=WAIT_S) as admin:
         servers = cluster.bootstrap_servers
@@ -46,7 +46,7 @@ def test_a_consumer_group_and_a_share_group_continue_at_the_restored_end(tmp_pat
         reader, worker = members(servers)
         with closing(reader), closing(worker):
             work(reader, worker, [b"kept", *[b"lost"] * 3])
-            expected = [("readers", 4, 1), ("workers", 4, 1)]
+            expected = [("readers", 4, 0), ("workers", 4, 0)]  # No moment has the groups.
 
             def is_archived() -> bool:
                 return [(one["group"], one["former_offset"], one["offset"]) for one in restore(archive, "--dry-run")["moved_groups"]] == expected
@@ -57,7 +57,7 @@ def test_a_consumer_group_and_a_share_group_continue_at_the_restored_end(tmp_pat
     restore(tmp_path / "left", "--dir", tmp_path / "new", "--nodes", 1)
     with in_kit(tmp_path / "new") as cluster, Admin(cluster.bootstrap_servers, timeout_s=WAIT_S) as admin:
         send(cluster.bootstrap_servers, "jobs", [b"new"])
-        eventually(lambda: {group.type.lower() for group in admin.list_groups()} == {"consumer", "share"}, "the coordinators")
+        eventually(lambda: len(admin.list_groups()) == 2, "the coordinators")
         reader, worker = members(cluster.bootstrap_servers)
         with closing(reader), closing(worker):
-            work(reader, worker, [b"new"])
+            work(reader, worker, [b"kept", b"new"])

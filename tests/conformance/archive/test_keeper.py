@@ -35,7 +35,7 @@ def place(tmp_path: Path) -> Path:
 
 
 def cluster_for(place: Path, directory: Path | None = None, settings: dict[str, Any] | None = None) -> Cluster:
-    own = {"archive.url": str(place), "archive.interval.ms": 1000, "log.retention.check.interval.ms": 100}
+    own = {"archive.url": str(place), "archive.interval.ms": 1000, "archive.history.ms": 0, "log.retention.check.interval.ms": 100}
     return Cluster(1, {**PATIENT, **own, **(settings or {})}, directory=directory and str(directory))
 
 

@@ -27,8 +27,9 @@ from raftlog.core.metadata import records as r
 from raftlog.core.tiering import owners, state
 from raftlog.core.tiering.catalog import SNAPSHOT_FILE, Catalog
 from raftlog.core.tiering.envelope import pack, unpack
+from raftlog.core.tiering.moments import MOMENTS
 from raftlog.errors import ConfigError, StoreError
-from raftlog.ids import REMOTE_METADATA_TOPIC, parse_uuid
+from raftlog.ids import REMOTE_METADATA_TOPIC
 from raftlog.local.node_files import read_properties
 from raftlog.local.ports import free_ports
 from raftlog.local.processes import raftlog_command, start_process, stop_processes
@@ -48,7 +49,7 @@ from tests.restored import in_kit
 from tests.waiting import PATIENT, WAIT_S, catch_up, eventually
 
 COUNT = 300
-QUICK = {**PATIENT, "archive.interval.ms": 500, "log.retention.check.interval.ms": 200}
+QUICK = {**PATIENT, "archive.interval.ms": 500, "archive.history.ms": 0, "log.retention.check.interval.ms": 200}
 TIERED = {"remote.storage.enable": "true", "segment.bytes": 20_000, "local.retention.bytes": 1, "min.insync.replicas": 2}
 VALUES = [b"%04d" % number * 50 for number in range(COUNT)]
 SETS = [f"--set={name}={value}" for name, value in PATIENT.items()]
@@ -81,6 +82,8 @@ def wait_for_archive(
         findings = restore_cluster(options).findings
         found = {f"{each.topic}-{each.partition}": (each.start, each.end) for each in findings.partitions}
         is_whole = not findings.losses and not any("is newer than the archived metadata" in notice for notice in findings.notices)
+        is_whole &= not is_complete or not any("after the moment" in notice for notice in findings.notices)
+        is_whole &= not is_complete or all(each.reason != "moment" for each in findings.moved_groups)
         return found == ends and counts.items() <= findings.counts.items() and is_whole and (findings.complete_ms or 0) > now_ms * is_complete
 
     eventually(is_there, "the archive", ignoring=ClientError)
@@ -147,7 +150,9 @@ def content_of(archive: Path) -> dict[Path, int]:
 
 
 def rewrite_state(archive: Path, *records: r.MetadataRecord, **head: Any) -> None:
-    """Add records to the newest state, and replace fields of its head."""
+    """Add records to the newest state, and replace fields of its head. The moments go, so that this state counts."""
+    shutil.rmtree(archive / MOMENTS, ignore_errors=True)
+    head |= {"has_moments": False}
     path = max(archive.glob("raftlog/state/*"))
     old = at_once(state.decode_state(path.name, path.read_bytes()))
     path.write_bytes(at_once(state._encode(replace(old.head, **head), [*old.image.snapshot_records(), *records])))
@@ -224,34 +229,46 @@ def test_the_report_has_the_fields_that_were_released(archive: Path) -> None:
         check_fields("restore", restore(archive, "--dry-run"))
 
 
-def test_a_gap_is_refused_before_the_takeover(archive: Path, tmp_path: Path) -> None:
-    first, second, third = sorted(archive.glob("orders-*/0/*.log"))[:3]
+def test_a_gap_is_refused_before_the_takeover_and_both_sides_of_it_are_kept(archive: Path, tmp_path: Path) -> None:
+    _, second, third = sorted(archive.glob("orders-*/0/*.log"))[:3]
     second.unlink()
-    before, new = content_of(archive), tmp_path / "new"
+    before, new, hole = content_of(archive), tmp_path / "new", range(int(second.name[:20]), int(third.name[:20]))
     error = restore(archive, "--dir", new, status=1)
-    assert f"orders-0: no whole segment has the offsets {int(second.name[:20])} to {int(third.name[:20]) - 1}" in error and second.name in error
+    assert f"orders-0: the archive lacks the offsets {hole[0]} to {hole[-1]}" in error and second.name in error
     assert len(restore(archive, "--dry-run", status=1)["losses"]) == 2
     assert content_of(archive) == before
-    assert ends_of(restore(archive, "--dir", new, "--nodes", 1, "--accept-loss"))["orders-0"] == (int(third.name[:20]), COUNT + 3)
+    assert ends_of(restore(archive, "--dir", new, "--nodes", 1, "--accept-loss"))["orders-0"] == (10, COUNT + 3)
+    values = [*VALUES[10 : hole.start], *VALUES[hole.stop :], b"committed", b"last", b"new"]
     with in_kit(new) as cluster:
-        assert read(cluster.bootstrap_servers, "orders", 1)[0].offset() == int(third.name[:20])
         send(cluster.bootstrap_servers, "orders", [b"new"])
-        wait_for_archive(archive, ENDS | {"orders-0": (int(third.name[:20]), COUNT + 4)})
+        assert values_of(cluster.bootstrap_servers, "orders", len(values)) == values
+        wait_for_archive(archive, ENDS | {"orders-0": (10, COUNT + 4)})
     report = restore(archive, "--dir", tmp_path / "later", "--nodes", 1)
-    assert {path.relative_to(archive).with_suffix("").as_posix() for path in (first, second)} <= set(report["unused_segments"])
+    assert second.relative_to(archive).with_suffix("").as_posix() in report["unused_segments"]
     with in_kit(tmp_path / "later") as cluster:
-        known = cluster.call(cluster.node(1).broker.tiering.archive.topic.sync()).partitions.values()
-        assert min(segment.start_offset for remote in known for segment in remote.finished) == int(third.name[:20])
-    assert first.exists()
+        assert values_of(cluster.bootstrap_servers, "orders", len(values)) == values
 
 
-def test_a_first_segment_without_its_manifest_is_a_loss_and_is_not_deleted(archive: Path, tmp_path: Path) -> None:
-    (manifest := min(archive.glob("orders-*/0/*.rsm-manifest"))).unlink()
-    assert "not 10: the others are lost" in restore(archive, "--dir", tmp_path / "new", status=1)
-    report = restore(archive, "--dir", tmp_path / "new", "--nodes", 1, "--accept-loss")
-    assert manifest.relative_to(archive).with_suffix("").as_posix() in report["unused_segments"]
-    described = b"".join(path.read_bytes() for path in (tmp_path / "new").glob("node-1/data/__remote_log_metadata-*/*.log"))
-    assert described and parse_uuid(manifest.stem[21:]).bytes not in described
+def test_a_download_needs_no_archive(archive: Path, tmp_path: Path) -> None:
+    before = content_of(archive)
+    report = restore(archive, "--dir", tmp_path / "new", "--nodes", 1, "--download")
+    assert ends_of(report) == ENDS and report["moment_ms"] and content_of(archive) == before
+    assert not [name for name in read_properties(tmp_path / "new" / "node-1" / "server.properties") if name.startswith("archive.")]
+    shutil.rmtree(archive)
+    with in_kit(tmp_path / "new") as cluster:
+        assert values_of(cluster.bootstrap_servers, "orders", COUNT - 8) == [*VALUES[10:], b"committed", b"last"]
+        assert "remote.storage.enable" not in cluster.newest_image().topic_configs("orders")
+
+
+def test_a_missing_first_link_is_a_loss_and_a_damaged_last_one_is_none(archive: Path, tmp_path: Path) -> None:
+    max(archive.glob("raftlog/owners/*")).write_bytes(b"junk")
+    assert "its checksum is wrong" in str(restore(archive, "--dry-run")["notices"])
+    min(archive.glob("raftlog/owners/*")).unlink()
+    assert "00000000000000000000 is missing" in restore(archive, "--dir", tmp_path / "new", status=1)
+    assert ends_of(restore(archive, "--dir", tmp_path / "new", "--nodes", 1, "--accept-loss")) == ENDS
+    with in_kit(tmp_path / "new") as cluster:
+        send(cluster.bootstrap_servers, "prices", [b"new"])
+        wait_for_archive(archive, ENDS | {"prices-0": (0, 21)})
 
 
 def test_a_late_restore_deletes_no_records_unless_it_is_told_to(archive: Path, tmp_path: Path) -> None:
@@ -296,8 +313,10 @@ def test_a_disk_that_ignores_case_is_refused_for_names_that_differ_only_in_it(ar
         assert ends_of(restore(archive, "--dir", new, "--nodes", 1, "--topic", "prices")) == {"prices-0": (0, 20)}
 
 
-def test_a_damaged_newest_state_is_a_loss(archive: Path, tmp_path: Path) -> None:
+def test_a_damaged_newest_state_is_a_loss_unless_a_moment_has_it(archive: Path, tmp_path: Path) -> None:
     max(archive.glob("raftlog/state/*")).write_bytes(b"junk")
+    assert not restore(archive, "--dry-run")["losses"]
+    shutil.rmtree(archive / MOMENTS)
     before = content_of(archive)
     assert "An older state is used" in restore(archive, "--dir", tmp_path / "new", status=1) and content_of(archive) == before
     assert "An older state is used" in restore(archive, "--dry-run", "--accept-loss")["losses"][0]
@@ -337,12 +356,13 @@ def test_strings_of_a_state_become_no_paths_and_no_other_settings(archive: Path,
 def test_a_damaged_copy_and_a_missing_last_segment_are_losses(archive: Path) -> None:
     for piece in archive.glob("raftlog/copies/prices-*/0/*.log"):
         piece.write_bytes(bytes(piece.stat().st_size))
-    max(archive.glob("orders-*/0/*.rsm-manifest")).unlink()
+    max(archive.glob("orders-*/0/*.log")).unlink()
     losses = restore(archive, "--dry-run", status=1)["losses"]
-    assert losses[0].startswith(f"orders-0: it was archived up to offset {COUNT + 2}") and "do not match their checksum" in losses[1]
+    assert losses[0].startswith("orders-0: the archive lacks the offsets") and losses[0].endswith(f" to {COUNT + 2}")
+    assert "prices-0: the archive lacks the offsets 0 to 19" in losses
 
 
-def test_a_damaged_copy_gives_way_to_an_older_head(tmp_path: Path) -> None:
+def test_a_copy_ends_before_its_damaged_last_piece(tmp_path: Path) -> None:
     (archive := tmp_path / "archive").mkdir()
     with mock.patch("raftlog.broker.tiering.copy.GRACE_INTERVALS", 10**6), Cluster(1, {"archive.url": str(archive), **QUICK}) as cluster:
         cluster.create_topic("prices")
@@ -351,7 +371,7 @@ def test_a_damaged_copy_gives_way_to_an_older_head(tmp_path: Path) -> None:
             wait_for_archive(archive, {"prices-0": (0, count)})
     piece = max(archive.glob("raftlog/copies/prices-*/0/*.log"))
     piece.write_bytes(bytes(piece.stat().st_size))
-    assert "do not match their checksum" in restore(archive, "--dir", tmp_path / "new", status=1)
+    assert "lacks the offsets 1 to 1" in restore(archive, "--dir", tmp_path / "new", status=1)
     assert ends_of(restore(archive, "--dir", tmp_path / "new", "--nodes", 1, "--accept-loss")) == {"prices-0": (0, 1)}
     with in_kit(tmp_path / "new") as cluster:
         send(cluster.bootstrap_servers, "prices", [b"new"])
@@ -375,6 +395,9 @@ def test_a_topic_that_is_newer_than_the_metadata_comes_back(archive: Path, tmp_p
         (["--set", "no.such=1"], 1, "unknown setting 'no.such'"),
         (["--set", "log.dirs=x"], 2, "the same for all nodes"),
         (["--host", "0.0.0.0"], 2, "add --secure"),
+        (["--at", "-2h"], 2, "needs --read-only or --download"),
+        (["--at", "soon", "--read-only"], 2, "--at: "),
+        (["--at", "2001-01-01", "--read-only"], 2, "no moment before 200"),
         (["--voters", "north"], 2, "is not ID@HOST:PORT"),
         (["--security", "nowhere"], 1, "ca.pem"),
     ],
@@ -468,7 +491,7 @@ def test_open_transactions_are_aborted_and_a_group_is_moved_back(tmp_path: Path)
     report = restore(archive, "--dir", tmp_path / "new", "--nodes", 1)
     (torn,) = (each for each in report["torn_transactions"] if each["count"])
     assert torn["transactional_id"] == "whole" and "orders-0" in torn["missing"] + torn["unknown"]
-    assert [(each["former_offset"], each["offset"]) for each in report["moved_groups"]] == [(3, 2)]
+    assert [(each["former_offset"], each["offset"], each["reason"]) for each in report["moved_groups"]] == [(3, 0, "moment")]
     with in_kit(tmp_path / "new") as cluster:
         for topic, kept in (("orders", b"first"), ("prices", b"torn")):
             send(cluster.bootstrap_servers, topic, [b"new"])

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -47,7 +48,7 @@ def write(cluster: Cluster) -> None:
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[Cluster]:
     (tmp_path / "archive").mkdir()
-    settings = {"archive.url": str(tmp_path / "archive"), "archive.interval.ms": 500, "log.retention.check.interval.ms": 100}
+    settings = {"archive.url": str(tmp_path / "archive"), "archive.interval.ms": 500, "archive.history.ms": 0, "log.retention.check.interval.ms": 100}
     with Cluster(nodes=1, settings=settings | {"remote.fetch.max.wait.ms": 1}, directory=str(tmp_path / "nodes")) as running:
         running.create_topic("orders", config=TIERED)
         write(running)
@@ -141,7 +142,7 @@ def test_the_doctor_and_the_metrics_follow_an_outage(cluster: Cluster, tmp_path:
     assert found["remote_log_size_bytes"] > 1000 * COUNT and found["remote_copy_bytes_total"] >= found["remote_log_size_bytes"]
     assert (found["remote_log_metadata_count"] >= 4, found["remote_copy_lag_segments"]) == (True, 0)
     store = cluster.node(1).broker.tiering.archive.store
-    with mock.patch.object(store, "_root", tmp_path / "unmounted"):
+    with mock.patch.object(store, "_root", tmp_path / "unmounted"), mock.patch("raftlog.doctor.checks.archive.FORESEEN_S_MAX", math.inf):
         write(cluster)
         findings_until(cluster, "can't use the archive", "of partition orders-0\n", "while uploads are behind, the disk of broker 1 lasts for")
         found = figures(cluster)

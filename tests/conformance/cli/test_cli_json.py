@@ -102,6 +102,7 @@ ELSEWHERE = {
     "disk accept": "needs a lost disk: test_lost_disks.py",
     "disk free": "needs a stopped node: test_cli_full_disk.py",
     "log dump": "reads files, and its lines differ by what is in them: test_dump.py",
+    "cluster archive": "needs an archive: archive/test_archive_commands.py",
     "restore": "needs an archive: archive/test_restore.py",
     **dict.fromkeys(("log restore", "log discard"), "need records that were set aside: test_cli_restore.py"),
     "chaos run": "takes minutes: tests/chaos",
@@ -160,6 +161,7 @@ def test_the_keys_of_json_output(cli: CommandLine, tmp_path: Path) -> None:
     assert {field.partition(".")[0] for field in FIELDS.read_text(encoding="utf-8").splitlines()} <= CONTRACT.keys() | {
         "cluster scrub",
         "topics accept-loss",
+        "cluster archive",
         "disk free",
         "doctor",
         "down",

@@ -8,37 +8,54 @@ from unittest import mock
 
 import pytest
 
-from raftlog.local.node_files import LOG_FILE, config_of
-from raftlog.protocol.archive_report import LEFT_NOTHING, LEFT_SOMETHING
+from raftlog.core.tiering.last_stop import LAST_STOP_FILE, LastStop
+from raftlog.local.node_files import config_of
 from tests.in_process import run_here
 from tests.json_fields import check_fields
 
+LACKING = "the last records of 1 partition, such as orders-0"
 ARCHIVE = "archive.url=/a\n"
 
 
 @pytest.mark.parametrize(
     ("settings", "before", "at_stop", "warns"),
     [
-        ("", "", "", False),
-        ("", "", LEFT_SOMETHING, True),  # The archive is in a variable.
-        (ARCHIVE, LEFT_SOMETHING, LEFT_NOTHING, False),
-        (ARCHIVE, LEFT_NOTHING, LEFT_SOMETHING, True),
-        (ARCHIVE, LEFT_NOTHING, "", True),  # The node was killed.
-        (ARCHIVE + "archive.read.only=true", "", "", False),
-        (ARCHIVE + "process.roles=controller", "", "", False),
+        ("", None, None, False),
+        ("", LACKING, None, False),  # The archive was given up.
+        ("", None, LACKING, True),  # The archive is in a variable.
+        (ARCHIVE, LACKING, "", False),
+        (ARCHIVE, "", LACKING, True),
+        (ARCHIVE, "", None, True),  # The node was killed.
+        (ARCHIVE + "archive.read.only=true", None, None, False),
+        (ARCHIVE + "process.roles=controller", None, None, False),
     ],
 )
-def test_down_warns_of_what_the_archive_may_lack(tmp_path: Path, settings: str, before: str, at_stop: str, warns: bool) -> None:
+def test_down_warns_of_what_the_archive_may_lack(tmp_path: Path, settings: str, before: str | None, at_stop: str | None, warns: bool) -> None:
     config = config_of(tmp_path, 1)
     config.parent.mkdir()
-    config.write_text(settings)
+    config.write_text(f"log.dirs={tmp_path.as_posix()}\n{settings}")
+
+    def leave(lacks: str | None, *, stopped_ms: int) -> None:
+        if lacks is not None:
+            stop = LastStop(stopped_ms=stopped_ms, lacks=lacks)
+            (tmp_path / LAST_STOP_FILE).write_bytes(stop.encode())
+
+    def stop_cluster(*_: object, **__: object) -> int:
+        leave(at_stop, stopped_ms=2)
+        return 7
 
     def down(*options: str) -> tuple[str, str]:
-        (log := config.with_name(LOG_FILE)).write_text(before)
-        with mock.patch("raftlog_cli.commands.local.down.stop_cluster", side_effect=lambda *_, **__: [log.write_text(before + at_stop), 7][1]):
+        (tmp_path / LAST_STOP_FILE).unlink(missing_ok=True)
+        leave(before, stopped_ms=1)
+        with mock.patch("raftlog_cli.commands.local.down.stop_cluster", stop_cluster):
             return run_here(*options, "down", "--dir", str(tmp_path))
 
     assert ("warning: the archive may lack" in down()[1]) == warns
     found = json.loads(down("--json")[0])
     check_fields("down", found if warns else found | {"warning": ""})
     assert ("warning" in found) == warns
+
+
+def test_the_first_version_of_the_file_is_read() -> None:
+    sample = Path(__file__).parents[2] / "released" / "archive-stop-1" / LAST_STOP_FILE
+    assert LastStop.decode(sample.read_bytes()).lacks == LACKING

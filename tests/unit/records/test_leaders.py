@@ -176,3 +176,11 @@ def test_a_reader_that_began_at_the_end_notices_a_cut(monkeypatch: pytest.Monkey
     script.listed(offset=10, epoch=1)
     assert script._open[-1].fields["topics"][0]["partitions"][0]["last_fetched_epoch"] == 1
     assert script.fetched(diverging=Fields(epoch=epoch, end_offset=end_offset)) == found
+
+
+def test_a_reader_without_a_record_yet_notices_a_cut(monkeypatch: pytest.MonkeyPatch) -> None:
+    script = Script(monkeypatch)
+    script.metadata(leader=1, epoch=1)
+    script.fetched(end=10)
+    assert script._open[-1].fields["topics"][0]["partitions"][0]["last_fetched_epoch"] == 1
+    assert script.fetched(diverging=Fields(epoch=1, end_offset=3)) == Lost(KEY, 3, 3)

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from uuid import UUID
 
-import pytest
-
 from raftlog.core.coordinators.groups import codec
 from raftlog.core.coordinators.groups.classic.records import GroupKey, GroupValue, MemberValue
 from raftlog.core.coordinators.groups.consumer import records as consumer
@@ -18,8 +16,7 @@ from raftlog.core.coordinators.share.batches import StateBatch
 from raftlog.core.tiering.segments import RemoteName
 from raftlog.protocol.batches import Record, decode_records, encode_batch
 from raftlog.protocol.control_records import encode_end_marker
-from raftlog.restore.groups import MovedGroup, RestoredGroups, restore_groups
-from raftlog.restore.transactions import Rewind
+from raftlog.restore.groups import GroupLog, MovedGroup, RestoredGroups, restore_groups
 
 NOW_MS = 10**12
 ORDERS, GONE = UUID(int=7), UUID(int=8)
@@ -62,7 +59,7 @@ def test_groups_keep_their_types_and_offsets_and_lose_their_members() -> None:
         *(commit(10, group) for group in ("classic", "consumer", "streams", "deleted")),
         batch(OffsetKey("deleted", "orders", 0), None),
     )
-    groups = restore_groups([copy], [], ENDS, {}, now_ms=NOW_MS)
+    groups = restore_groups([GroupLog(copy)], [], ENDS, now_ms=NOW_MS)
     shard = loaded(groups)
     assert (groups.group_count, groups.moved_groups) == (3, [])
     assert {name: (group.TYPE, group.is_empty) for name, group in shard.groups.items()} == {
@@ -75,7 +72,7 @@ def test_groups_keep_their_types_and_offsets_and_lose_their_members() -> None:
 
 def test_no_offset_is_past_the_end_or_on_a_missing_partition() -> None:
     copy = log(commit(101), commit(100, partition=1), commit(5, partition=2), commit(5, topic="gone"))
-    groups = restore_groups([copy], [], ENDS, {}, now_ms=NOW_MS)
+    groups = restore_groups([GroupLog(copy)], [], ENDS, now_ms=NOW_MS)
     assert loaded(groups).offsets.of_group("g") == {
         ("orders", 0): OffsetValue(100, -1, "note", NOW_MS),
         ("orders", 1): OffsetValue(100, 3, "note", NOW_MS),
@@ -85,95 +82,40 @@ def test_no_offset_is_past_the_end_or_on_a_missing_partition() -> None:
 
 def test_no_offset_is_below_the_start() -> None:
     copy = log(commit(50), commit(80, partition=1), commit(-1, "none"))
-    groups = restore_groups([copy], [], dict.fromkeys(ENDS, range(80, 100)), {}, now_ms=NOW_MS)
+    groups = restore_groups([GroupLog(copy)], [], dict.fromkeys(ENDS, range(80, 100)), now_ms=NOW_MS)
     assert loaded(groups).offsets.of_group("g")["orders", 0] == OffsetValue(80, -1, "note", NOW_MS)
     assert groups.moved_groups == [MovedGroup("g", "orders", 0, 50, 80, "start")]
 
 
-def test_an_offset_from_before_a_deletion_does_not_count_for_the_next_topic() -> None:
-    copy = log(commit(50), batch(OffsetKey("g", "orders", 1), OffsetValue(60, 0, "", 11)))
-    groups = restore_groups([copy], [], ENDS, {}, deleted_ms={("orders", 0): 10}, now_ms=NOW_MS)
-    assert [value.offset for value in loaded(groups).offsets.of_group("g").values()] == [0, 60]
-    assert groups.moved_groups == [MovedGroup("g", "orders", 0, 50, 0, "recreated")]
-
-
 def test_a_retention_that_the_client_chose_begins_again() -> None:
     copy = log(batch(OffsetKey("g", "orders", 0), OffsetValue(1, -1, "", 5, 1005)))
-    assert loaded(restore_groups([copy], [], ENDS, {}, now_ms=NOW_MS)).offsets.of_group("g")["orders", 0].expire_timestamp_ms == NOW_MS + 1000
+    assert loaded(restore_groups([GroupLog(copy)], [], ENDS, now_ms=NOW_MS)).offsets.of_group("g")["orders", 0].expire_timestamp_ms == NOW_MS + 1000
 
 
 def test_only_committed_transactions_count() -> None:
     copy = log(commit(1, producer_id=1), marker(1), commit(2, producer_id=1), marker(1, committed=False), commit(3, producer_id=1))
-    assert loaded(restore_groups([copy], [], ENDS, {}, now_ms=NOW_MS)).offsets.of_group("g")["orders", 0].offset == 1
+    assert loaded(restore_groups([GroupLog(copy)], [], ENDS, now_ms=NOW_MS)).offsets.of_group("g")["orders", 0].offset == 1
 
 
-def test_a_group_goes_back_before_lost_transactions_unless_compaction_may_have_removed_that_offset() -> None:
-    first, second = (commit(1, producer_id=1), marker(1, time_ms=10)), (commit(2, producer_id=1), marker(1, time_ms=20))
-    rewinds = {1: Rewind(0, 15)}
-    groups = restore_groups([log(*first, *second, start_offset=50)], [], ENDS, rewinds, now_ms=NOW_MS)
-    assert (groups.moved_groups, groups.rewinds) == ([MovedGroup("g", "orders", 0, 2, 1, "transaction")], rewinds)
-    groups = restore_groups([log(*second)], [], dict.fromkeys(ENDS, range(1, 9)), rewinds, now_ms=NOW_MS)
-    assert groups.moved_groups == [MovedGroup("g", "orders", 0, 2, 1, "transaction")]
-    assert loaded(groups).offsets.of_group("g") == {("orders", 0): OffsetValue(1, -1, "", NOW_MS)}
-    groups = restore_groups([log(*second, start_offset=2)], [], ENDS, rewinds, now_ms=NOW_MS)
-    assert (groups.moved_groups, groups.rewinds) == ([], {})
+def test_groups_are_as_at_the_moment_and_a_later_one_begins_at_the_start() -> None:
+    copy = log(commit(10), commit(11, producer_id=1), marker(1), commit(30), commit(50, "later"), batch(OffsetKey("g", "orders", 0), None))
+    logs = dict.fromkeys(ENDS, range(5, 100))
+    groups = restore_groups([GroupLog(copy[:5], 2)], [], logs, now_ms=NOW_MS)
+    assert groups.moved_groups == [MovedGroup("g", "orders", 0, 30, 10, "moment"), MovedGroup("later", "orders", 0, 50, 5, "moment")]
+    assert loaded(restore_groups([GroupLog(copy, 3)], [], logs, now_ms=NOW_MS)).offsets.of_group("g")["orders", 0].offset == 11
 
 
-def test_a_later_transaction_of_another_producer_does_not_skip_the_lost_input() -> None:
-    """After a rebalance, producer 2 has continued where 1 had stopped. Then 3 has done the same with another partition of 2."""
-    copy = log(
-        *(commit(10, producer_id=1), marker(1, time_ms=10), commit(5, partition=1, producer_id=2), marker(2, time_ms=10)),
-        *(commit(20, producer_id=1), marker(1, time_ms=20)),
-        *(commit(25, producer_id=4), marker(4, committed=False, time_ms=25)),
-        *(commit(30, producer_id=2), commit(6, partition=1, producer_id=2), marker(2, time_ms=30)),
-        *(commit(7, partition=1, producer_id=3), marker(3, time_ms=40), commit(1, "other", producer_id=4), marker(4, time_ms=40)),
-    )
-    groups = restore_groups([copy], [], ENDS, {1: Rewind(0, 15)}, now_ms=NOW_MS)
-    assert groups.moved_groups == [MovedGroup("g", "orders", 0, 30, 10, "transaction"), MovedGroup("g", "orders", 1, 7, 5, "transaction")]
-    assert groups.rewinds == {1: Rewind(0, 15), 2: Rewind(0, 30), 3: Rewind(0, 40)}
-
-
-@pytest.mark.parametrize("is_before_marker", [False, True])
-@pytest.mark.parametrize(("later", "expected"), [(20, 10), (21, 10), (3, 3)])
-def test_a_later_commit_outside_a_transaction_does_not_skip_the_lost_input(later: int, expected: int, is_before_marker: bool) -> None:
-    last = (commit(later), marker(1, time_ms=20)) if is_before_marker else (marker(1, time_ms=20), commit(later))
-    copy = log(commit(9), commit(10), commit(20, producer_id=1), *last, commit(later), commit(7, partition=1))
-    groups = restore_groups([copy], [], ENDS, {1: Rewind(0, 15)}, now_ms=NOW_MS)
-    assert {key[1]: value.offset for key, value in loaded(groups).offsets.of_group("g").items()} == {0: expected, 1: 7}
-    assert groups.moved_groups == ([MovedGroup("g", "orders", 0, later, 10, "transaction")] if later > 10 else [])
-
-
-def test_one_commit_is_later_for_one_partition_and_earlier_for_another() -> None:
-    records = (CoordinatorRecord(OffsetKey("g", "orders", index), OffsetValue(offset, 3, "", 5)) for index, offset in enumerate((20, 50)))
-    both = encode_batch([Record(index, 0, *codec.encode(record)) for index, record in enumerate(records)])
-    first = log(commit(10), commit(20, producer_id=1), marker(1, time_ms=20), both)
-    second = log(commit(60, partition=1, producer_id=1), marker(1, time_ms=30), start_offset=5)
-    groups = restore_groups([[*first, *second]], [], ENDS, {1: Rewind(0, 15)}, now_ms=NOW_MS)
-    assert {key[1]: value.offset for key, value in loaded(groups).offsets.of_group("g").items()} == {0: 10, 1: 50}
-
-
-def test_a_later_commit_outside_a_transaction_is_no_earlier_offset_and_a_deletion_stays() -> None:
-    batches, rewinds = (commit(20, producer_id=1), marker(1, time_ms=20), commit(21)), {1: Rewind(0, 15)}
-    assert restore_groups([log(*batches)], [], ENDS, rewinds, now_ms=NOW_MS).moved_groups == [MovedGroup("g", "orders", 0, 21, 0, "transaction")]
-    groups = restore_groups([log(*batches, start_offset=50)], [], ENDS, rewinds, now_ms=NOW_MS)
-    assert (groups.moved_groups, groups.rewinds) == ([], {})  # So the transaction is listed.
-    copy = log(commit(10), *batches, batch(OffsetKey("g", "orders", 0), None))
-    assert restore_groups([copy], [], ENDS, rewinds, now_ms=NOW_MS).group_count == 0
-
-
-def test_a_group_that_cannot_go_back_does_not_hold_back_another() -> None:
-    batches = [commit(1, producer_id=1), marker(1, time_ms=10), commit(2, producer_id=1), marker(1, time_ms=20)]
-    batches += [commit(9, "new", producer_id=2), marker(2, time_ms=20)]
-    rewinds = dict.fromkeys((1, 2), Rewind(0, 15))
-    groups = restore_groups([log(*batches, start_offset=50)], [], ENDS, rewinds, now_ms=NOW_MS)
-    assert (groups.moved_groups, list(groups.rewinds)) == ([MovedGroup("g", "orders", 0, 2, 1, "transaction")], [1])
-    batches += [commit(3, producer_id=2), marker(2, time_ms=30)]  # Now the offset that stays hides that of 1.
-    groups = restore_groups([log(*batches, start_offset=50)], [], ENDS, rewinds, now_ms=NOW_MS)
-    assert (groups.moved_groups, groups.rewinds) == ([], {})
+def test_share_groups_are_as_at_the_moment_and_a_later_one_begins_at_the_start() -> None:
+    first, later = share.SharePartition("first", ORDERS, 0), share.SharePartition("later", ORDERS, 0)
+    states = log(batch(first, snapshot(10)), batch(first, snapshot(30)), batch(later, snapshot(50, StateBatch(60, 70, 2, 1))))
+    groups = restore_groups([GroupLog([])], [GroupLog(states, 1)], dict.fromkeys(ENDS, range(5, 100)), now_ms=NOW_MS)
+    found = dict(share.decode(record.key, record.value) for record in decode_records(b"".join(groups.share_states[0])))
+    assert {key: (value.start_offset, value.batches) for key, value in found.items()} == {first: (10, ()), later: (5, ())}
+    assert groups.moved_groups == [MovedGroup("first", "orders", 0, 30, 10, "moment"), MovedGroup("later", "orders", 0, 50, 5, "moment")]
 
 
 def test_groups_are_in_the_partitions_of_their_coordinators() -> None:
-    groups = restore_groups([[], log(commit(1, "a")), log(commit(1, "b"))], [], ENDS, {}, now_ms=NOW_MS)
+    groups = restore_groups([GroupLog([]), GroupLog(log(commit(1, "a"))), GroupLog(log(commit(1, "b")))], [], ENDS, now_ms=NOW_MS)
     assert [len(batches) for batches in groups.offsets] == [0, 1, 1]
 
 
@@ -194,7 +136,7 @@ def test_share_groups_keep_what_they_finished_below_the_end() -> None:
     )
     older = share_group.ShareStates(initialized={GONE: share_group.TopicStates("gone", frozenset({0}))})
     copy = log(batch(share_group.ShareGroupKey("s"), share_group.ShareGroupValue(2)), batch(share_group.ShareStatesKey("s"), older))
-    groups = restore_groups([copy], [states], ENDS, {}, now_ms=NOW_MS)
+    groups = restore_groups([GroupLog(copy)], [GroupLog(states)], ENDS, now_ms=NOW_MS)
     found = dict(share.decode(record.key, record.value) for record in decode_records(b"".join(groups.share_states[0])))
     assert {key: (value.start_offset, value.batches, value.delivery_complete_count) for key, value in found.items()} == {
         first: (80, (StateBatch(80, 82, 0, 1), StateBatch(90, 99, 2, 1)), 10),

@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+import tempfile
 from collections import Counter
-from itertools import pairwise
 from pathlib import Path
 from uuid import UUID
 
@@ -14,47 +14,73 @@ import pytest
 
 from raftlog.core.log.checkpoint_text import format_checkpoint
 from raftlog.core.log.producers import ProducerStates
+from raftlog.core.tiering.moments import Cut, MomentId
 from raftlog.core.tiering.objects import INDEXES, LOG, MANIFEST, Indexes, encode_objects, key_of
 from raftlog.core.tiering.progress import Position
 from raftlog.core.tiering.segments import RemoteName, RemoteSegment
 from raftlog.errors import StoreError
+from raftlog.protocol.batches import EPOCH_END, Record, encode_batch, iterate_headers, parse_header, patch
+from raftlog.protocol.checksum import crc32c
+from raftlog.protocol.control_records import encode_end_marker
 from raftlog.restore.downloads import Downloads
 from raftlog.restore.metadata import NewTopic, numbers_after, place
-from raftlog.restore.partitions import Kind, RestoredPartition, choose
-from raftlog.restore.segments import Retention, SegmentReader, Segments
+from raftlog.restore.partitions import Goal, Kind, RestoredPartition, choose
+from raftlog.restore.segments import SegmentReader
+from raftlog.restore.sources import salvage
 from raftlog.slices import at_once
 from raftlog.storage.stores.directory import DirectoryStore
 
 NAME = RemoteName("orders", UUID(int=1000), 0)
-NO_RETENTION = Retention()
 
 
-def put(root: Path, start: int, end: int, history: dict[int, int] = {0: 0}) -> Path:  # noqa: B006
+def numbered(batch: bytes, offset: int, epoch: int = 0) -> bytes:
+    return patch(parse_header(batch).length, base_offset=offset, leader_epoch=epoch) + batch[EPOCH_END:]
+
+
+def put(root: Path, start: int, end: int, history: dict[int, int] = {0: 0}, *, generation: int = 1, batches: list[bytes] | None = None) -> Path:  # noqa: B006
     """Write a segment of a log whose leader epochs begin as in `history`. Return the path of its objects without their suffix."""
     entries = list(history.items())
-    first = max(epoch for epoch, offset in entries if offset <= start)
-    segment = RemoteSegment(os.urandom(16), start, end, 3, 0, 0, ((first, start), *(each for each in entries if each[1] > start)))
+    epochs = [max(epoch for epoch, first in entries if first <= offset) for offset in range(start, end)]
+    batches = batches or [bytes(encode_batch([Record(0, 0, None, b"value")]))] * (end - start)
+    content = b"".join(map(numbered, batches, range(start, end), epochs))
+    segment = RemoteSegment(os.urandom(16), start, end, len(content), 0, 0, ((epochs[0], start), *(each for each in entries if each[1] > start)))
     indexes = Indexes(b"", b"", at_once(ProducerStates().to_snapshot()), format_checkpoint(entries).encode(), b"")
     path = root / key_of(NAME, segment)
     path.parent.mkdir(parents=True, exist_ok=True)
-    for suffix, content in zip((LOG, INDEXES, MANIFEST), (b"log", *encode_objects(NAME, segment, indexes, (0,), broker_id=1)), strict=True):
-        path.with_suffix(suffix).write_bytes(content)
+    described = encode_objects(NAME, segment, indexes, (crc32c(content),), broker_id=1, generation=generation)
+    for suffix, each in zip((LOG, INDEXES, MANIFEST), (content, *described), strict=True):
+        path.with_suffix(suffix).write_bytes(each)
     return path
 
 
-def read(root: Path, start_offset: int = 0, retention: Retention = NO_RETENTION) -> tuple[tuple[int, int] | None, Segments]:
-    async def work() -> Segments:
-        reader = SegmentReader(store := DirectoryStore(str(root)))
+def read(root: Path, start_offset: int = 0, *, archived_end: int = 0, goal: Goal | None = None, verifies: bool = False) -> RestoredPartition:
+    """Without a `goal`, the archive has no moment."""
+
+    async def work() -> RestoredPartition:
+        reader = SegmentReader(store := DirectoryStore(str(root)), verifies=verifies)
         async for stored in store.list(""):
             reader.note(stored)
         for item in reader.unread([NAME]):
             await reader.read_manifest(*item)
-        found = await reader.segments_of(NAME, start_offset=start_offset, retention=retention)
+        downloads, kind = Downloads(store, Path(tempfile.mkdtemp(dir=root))), Kind(is_tiered=True, is_excluded=False, is_kept=True)
+        position = Position(0, 0, start_offset, archived_end, archived_end, 0)
+        found = await choose(store, downloads, await reader.segments_of(NAME), {}, kind, goal or Goal(position=position))
         await store.close()
         return found
 
-    found = asyncio.run(work())
-    return found.lineage and (found.lineage.start_offset, found.lineage.last.end_offset), found
+    return asyncio.run(work())
+
+
+def at_moment(start: int, end: int, *, generation: int = 1, keeps_later: bool = True) -> Goal:
+    return Goal(MomentId(generation, 1, 5), Cut(NAME.topic_id, 0, start, end, ((0, start),), None, False, True), keeps_later)
+
+
+def ends(found: RestoredPartition) -> tuple[int, int]:
+    return found.start_offset, found.end_offset
+
+
+def downloaded(found: RestoredPartition) -> list[int]:
+    return [header.base_offset for part in found.batches for _, header in iterate_headers(part)]
 
 
 def test_segments_may_overlap_and_an_unfinished_one_is_ignored(tmp_path: Path) -> None:
@@ -62,9 +88,9 @@ def test_segments_may_overlap_and_an_unfinished_one_is_ignored(tmp_path: Path) -
         put(tmp_path, start, end)
     unfinished = put(tmp_path, 30, 40)
     unfinished.with_suffix(MANIFEST).unlink()
-    offsets, found = read(tmp_path, 3)
-    assert (offsets, found.losses, found.notices, len(found.whole)) == ((3, 30), [], [], 4)
-    assert [tmp_path / key for key in RestoredPartition(NAME, found, None, lineage=found.lineage).unused_keys] == [unfinished]
+    found = read(tmp_path, 3)
+    assert (ends(found), found.losses, found.notices, downloaded(found)) == ((3, 30), [], [], [])
+    assert [tmp_path / key for key in found.unused_keys] == [unfinished]
 
 
 @pytest.mark.parametrize("epoch", [1, 2_000_001])
@@ -73,100 +99,108 @@ def test_the_highest_epoch_wins_over_a_longer_log(tmp_path: Path, epoch: int) ->
     put(tmp_path, 0, 20)
     put(tmp_path, 20, 50)
     put(tmp_path, 15, 25, {0: 0, epoch: 15})
-    offsets, found = read(tmp_path)
-    assert (offsets, found.losses, found.epoch_max) == ((0, 25), [], epoch)
+    found = read(tmp_path)
+    assert (ends(found), found.losses, found.epoch_max) == ((0, 25), [], epoch)
     assert "other records at the offsets 15 to 49" in found.notices[0]
+
+
+def test_the_moment_wins_over_a_later_leader_that_has_lost_its_records(tmp_path: Path) -> None:
+    put(tmp_path, 0, 20)
+    put(tmp_path, 15, 25, {0: 0, 1: 15})
+    found = read(tmp_path, goal=at_moment(0, 20))
+    assert (ends(found), found.losses, found.epoch_max) == ((0, 20), [], 1) and "a leader has lost records" in found.notices[0]
+
+
+def test_a_cut_within_a_segment_downloads_only_that_one(tmp_path: Path) -> None:
+    for start in (0, 10, 20):
+        put(tmp_path, start, start + 10)
+    found = read(tmp_path, goal=at_moment(2, 13, keeps_later=False))
+    assert (ends(found), downloaded(found), len(found.handed_over)) == ((2, 13), [10, 11, 12], 1)
+    assert ends(read(tmp_path, goal=at_moment(2, 13))) == (2, 30)
+
+
+def test_records_that_an_earlier_restore_has_cut_off_do_not_come_back(tmp_path: Path) -> None:
+    put(tmp_path, 0, 10)
+    put(tmp_path, 10, 20).with_suffix(LOG).unlink()
+    put(tmp_path, 20, 30)
+    found = read(tmp_path, goal=at_moment(0, 10, generation=2))
+    assert (ends(found), found.losses) == ((0, 10), [])
+
+
+def test_records_that_were_deleted_after_the_moment_and_before_their_upload_are_no_loss(tmp_path: Path) -> None:
+    put(tmp_path, 0, 10)
+    put(tmp_path, 20, 22, {0: 20})
+    found = read(tmp_path, goal=at_moment(0, 10))
+    assert (ends(found), downloaded(found), found.losses) == ((0, 22), [20, 21], [])
+    assert read(tmp_path, goal=at_moment(0, 12)).losses == ["the archive lacks the offsets 10 to 19"]
 
 
 def test_a_wiped_replica_shadows_all(tmp_path: Path) -> None:
     put(tmp_path, 0, 100)
     put(tmp_path, 0, 5, {3: 0})
-    offsets, found = read(tmp_path)
-    assert offsets == (0, 5) and "offsets 0 to 99" in found.notices[0]
+    found = read(tmp_path)
+    assert ends(found) == (0, 5) and "offsets 0 to 99" in found.notices[0]
 
 
 def test_a_segment_of_another_history_fills_no_gap(tmp_path: Path) -> None:
     put(tmp_path, 0, 30)
     put(tmp_path, 20, 30, {0: 0, 1: 10})
-    offsets, found = read(tmp_path)
-    assert offsets == (20, 30) and "the offsets 10 to 19" in found.losses[0]
+    found = read(tmp_path)
+    assert downloaded(found) == [*range(10), *range(20, 30)] and "the offsets 10 to 19" in found.losses[0]
 
 
 def test_what_lies_below_the_start_is_not_missed(tmp_path: Path) -> None:
     put(tmp_path, 0, 10).with_suffix(LOG).unlink()
     put(tmp_path, 20, 30)
     put(tmp_path, 40, 50, {0: 40})
-    offsets, found = read(tmp_path)
-    assert (offsets, found.losses) == ((40, 50), [])
+    found = read(tmp_path)
+    assert (ends(found), found.losses) == ((40, 50), [])
 
 
-@pytest.mark.parametrize(
-    ("retention", "is_loss"), [(NO_RETENTION, True), (Retention(1000, 100, 400), True), (Retention(1000, -1, 900), False), (Retention(-1, 4), False)]
-)
-def test_missing_first_segments_are_a_loss_unless_the_retention_explains_it(tmp_path: Path, retention: Retention, is_loss: bool) -> None:
+@pytest.mark.parametrize("goal", [None, at_moment(5, 30)])
+def test_missing_first_segments_are_always_a_loss(tmp_path: Path, goal: Goal | None) -> None:
     put(tmp_path, 20, 30)
-    offsets, found = read(tmp_path, 5, retention)
-    assert offsets == (20, 30) and bool(found.losses) is is_loss and "begin at offset 20, not 5" in (found.losses + found.notices)[0]
-
-
-@pytest.mark.parametrize(
-    ("number", "suffix", "expected"), [(0, MANIFEST, (10, 30)), (1, LOG, (20, 30)), (2, MANIFEST, (0, 20)), (2, INDEXES, (0, 20))]
-)
-def test_a_damaged_object_is_a_loss(tmp_path: Path, number: int, suffix: str, expected: tuple[int, int]) -> None:
-    path = [put(tmp_path, start, start + 10) for start in (0, 10, 20)][number].with_suffix(suffix)
-    path.write_bytes(b"" if suffix == LOG else bytes(path.stat().st_size))
-    offsets, found = read(tmp_path)
-    assert offsets == expected and path.name in found.losses[-1]
+    found = read(tmp_path, 5, goal=goal)
+    assert (ends(found), downloaded(found), found.losses) == ((20, 30), [], ["the archive lacks the offsets 5 to 19"])
 
 
 def test_a_damaged_object_is_no_loss_if_others_have_its_records(tmp_path: Path) -> None:
     put(tmp_path, 0, 20)
     put(tmp_path, 20, 30)
-    put(tmp_path, 10, 25).with_suffix(INDEXES).unlink()
-    offsets, found = read(tmp_path)
-    assert (offsets, found.losses) == ((0, 30), []) and "is missing" in found.notices[0]
+    put(tmp_path, 10, 25).with_suffix(LOG).unlink()
+    found = read(tmp_path)
+    assert (ends(found), found.losses) == ((0, 30), []) and "is missing" in found.notices[0]
 
 
-def losses(root: Path, *, epoch: int, archived_end: int, is_compacted: bool = False) -> list[str]:
-    """Return the losses of a partition without a copy, whose leader has reported."""
-    store, position = DirectoryStore(str(root)), Position(0, epoch, 0, archived_end, archived_end, 0)
-    kind = Kind(is_tiered=not is_compacted, is_compacted=is_compacted, is_excluded=False, is_kept=True)
-    return asyncio.run(choose(store, Downloads(store, root), read(root)[1], {}, position, kind, None)).losses
-
-
-@pytest.mark.parametrize("suffix", [LOG, INDEXES])
-@pytest.mark.parametrize("end", [0, 10])
-def test_a_loss_that_a_restore_has_accepted_is_none_for_the_next(tmp_path: Path, suffix: str, end: int) -> None:
-    if end:
-        put(tmp_path, 0, end)
-    put(tmp_path, end, 20).with_suffix(suffix).write_bytes(b"")
-    assert losses(tmp_path, epoch=1, archived_end=end)
-    assert losses(tmp_path, epoch=4_000_001, archived_end=20)
-    assert not losses(tmp_path, epoch=4_000_001, archived_end=end)
-    history = {0: 0, 4_000_001: end} if end else {4_000_001: 0}
-    put(tmp_path, end, 15, history)
-    assert not losses(tmp_path, epoch=4_000_001, archived_end=15)
-    put(tmp_path, 15, 18, history).with_suffix(LOG).unlink()
-    assert losses(tmp_path, epoch=4_000_001, archived_end=15)
-
-
-@pytest.mark.parametrize(("ends", "start"), [((), 10), ((15,), 15), ((12,), 10), ((12, 14), 1000)], ids=str)
-def test_an_unreadable_last_manifest_is_a_loss_until_it_is_deleted(tmp_path: Path, ends: tuple[int, ...], start: int) -> None:
-    """It may be from before the restore, or the restored cluster may have written it after its last report."""
+def test_an_unreadable_manifest_after_the_end_is_a_loss_until_it_is_deleted(tmp_path: Path) -> None:
     put(tmp_path, 0, 10)
-    for first, end in pairwise((10, *ends)):
-        put(tmp_path, first, end, {0: 0, 4_000_001: 10})
-    (manifest := put(tmp_path, start, 2000).with_suffix(MANIFEST)).write_bytes(b"")
-    problem, advice = losses(tmp_path, epoch=4_000_001, archived_end=max((10, *ends)))
-    assert manifest.name in problem and "delete that manifest" in advice
+    (manifest := put(tmp_path, 10, 20).with_suffix(MANIFEST)).write_bytes(b"")
+    advice, problem = read(tmp_path).losses
+    assert manifest.name in problem and "delete its manifest" in advice
     manifest.unlink()
-    assert not losses(tmp_path, epoch=4_000_001, archived_end=max((10, *ends)))
+    assert not read(tmp_path).losses
 
 
-def test_the_segments_of_a_compacted_topic_are_given_up_once(tmp_path: Path) -> None:
-    put(tmp_path, 0, 10)
-    assert losses(tmp_path, epoch=0, archived_end=0, is_compacted=True)
-    assert not losses(tmp_path, epoch=4_000_001, archived_end=0, is_compacted=True)
+def test_a_transaction_that_reaches_into_a_hole_is_aborted(tmp_path: Path) -> None:
+    """Otherwise the producer's next commit would make its records visible."""
+    record = bytes(encode_batch([Record(0, 0, None, b"value")], producer_id=7, producer_epoch=0, base_sequence=0, transactional=True))
+    abort, commit = (encode_end_marker(7, 0, committed=committed, coordinator_epoch=0, timestamp_ms=0) for committed in (False, True))
+    log = put(tmp_path, 0, 4, batches=[record, abort, record, commit]).with_suffix(LOG)
+    content = bytearray(log.read_bytes())
+    content[len(record) + len(abort) - 1] ^= 1
+    log.write_bytes(content)
+    found = read(tmp_path, verifies=True)
+    assert (downloaded(found), found.download.aborted_count) == ([0, 1, 2, 3], 1) and "the offsets 1 to 1" in found.losses[0]
+
+
+def test_each_wrong_byte_costs_one_batch_at_most() -> None:
+    batches = [numbered(bytes(encode_batch([Record(0, 0, None, b"\2" * 20)])), offset) for offset in range(3)]
+    for position in range(len(batches[0]) * 3):
+        for bit in (1, 128):
+            content = bytearray(b"".join(batches))
+            content[position] ^= bit
+            found = [bytes(batch.content) for batch in salvage(bytes(content), len(content)) if batch is not None]
+            assert {batch for number, batch in enumerate(batches) if number != position // len(batches[0])} <= set(found), (position, bit)
 
 
 @pytest.mark.parametrize("node_count", [1, 2, 3, 5])
@@ -192,8 +226,8 @@ def test_a_manifest_of_kafka_with_a_number_out_of_range_is_damaged(tmp_path: Pat
     own = {name: value for name, value in manifest["remoteLogSegmentMetadata"].items() if not name.startswith("raftlog")}
     own[field] = {"0": 10**19} if field == "segmentLeaderEpochs" else 10**19
     path.write_text(json.dumps(manifest | {"remoteLogSegmentMetadata": own}))
-    offsets, found = read(tmp_path)
-    assert offsets is None and field in found.losses[0]
+    found = read(tmp_path, archived_end=10)
+    assert (found.end_offset, found.lineage, found.losses) == (10, None, []) and field in found.notices[0]
 
 
 def test_a_producer_id_near_the_limit_is_refused() -> None:

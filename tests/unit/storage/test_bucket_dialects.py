@@ -14,7 +14,7 @@ from urllib.parse import unquote
 import pytest
 
 from raftlog.environment import ObjectStore
-from raftlog.errors import StoreError
+from raftlog.errors import ConfigError, StoreError, StoreFull
 from raftlog.storage.stores.opening import open_url
 
 
@@ -25,7 +25,7 @@ class Handler(BaseHTTPRequestHandler):
 
     def result(self) -> tuple[int, str]:
         objects, (path, _, query) = self.server.objects, self.path.partition("?")
-        key, content = unquote(path).removeprefix("/bucket/"), self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        key, content = re.sub("^(/bucket/|http://bucket[^/]*/)", "", unquote(path)), self.rfile.read(int(self.headers.get("Content-Length", 0)))
         self.server.requests.append((self.command, str(self.headers).lower()))
         if refusal := self.server.refuses(*self.server.requests[-1]):
             return refusal
@@ -151,3 +151,30 @@ def test_an_object_in_cold_storage_is_explained(server: Any, store: ObjectStore)
     server.refuses = lambda *_: (403, "InvalidObjectState")
     with pytest.raises(StoreError, match="403 InvalidObjectState; the object is in a cold storage class"):
         asyncio.run(store.get("a"))
+
+
+@pytest.mark.parametrize("answer", [(403, "QuotaExceeded"), (507, "XMinioStorageFull"), (400, "XMinioAdminBucketQuotaExceeded")])
+def test_a_full_bucket_is_no_outage(server: Any, store: ObjectStore, answer: tuple[int, str]) -> None:
+    server.refuses = lambda *_: answer
+    with pytest.raises(StoreFull, match="s3://bucket/shop is full"):
+        asyncio.run(store.put("a", b"1"))
+
+
+def test_the_bucket_can_be_named_in_the_host(server: Any, store: ObjectStore, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The server is also the proxy, so that no name is looked up."""
+    host = f"bucket.localhost:{server.server_port}"
+    server.refuses = lambda _, headers: None if f"host: {host}" in headers else (403, "SecondLevelDomainForbidden")
+    with pytest.raises(StoreError, match=r"set archive\.s3\.bucket\.in\.host=true"):
+        asyncio.run(store.put("a", b"1"))
+    for name in ("no_proxy", "NO_PROXY"):
+        monkeypatch.delenv(name, raising=False)
+    for name in ("http_proxy", "HTTP_PROXY"):
+        monkeypatch.setenv(name, f"http://127.0.0.1:{server.server_port}")
+    settings = {"archive.s3.access.key.id": "id", "archive.s3.secret.access.key": "secret", "archive.s3.bucket.in.host": "true"}
+    with pytest.raises(ConfigError, match="not an IP address"):
+        open_url("s3://bucket/shop", settings | {"archive.s3.endpoint": f"http://127.0.0.1:{server.server_port}"})
+    store = open_url("s3://bucket/shop", settings | {"archive.s3.endpoint": f"http://localhost:{server.server_port}"})
+    assert asyncio.run(store.create("a", b"1"))
+    assert (server.objects, listed(store)) == ({"shop/a": b"1"}, ["a"])
+    asyncio.run(store.delete(["a"]))
+    assert not server.objects

@@ -15,7 +15,7 @@ from unittest import mock
 
 import pytest
 
-from raftlog.errors import StoreError
+from raftlog.errors import StoreError, StoreFull
 from raftlog.storage.stores import drafts, threads
 from raftlog.storage.stores.directory import DirectoryStore
 from raftlog.storage.stores.drafts import DRAFTS
@@ -95,8 +95,8 @@ def test_the_files_of_the_drive_are_not_objects(tmp_path: Path) -> None:
     assert using(tmp_path, listed) == ["a/b"]
 
 
-def test_a_failed_sync_is_an_outage_and_leaves_no_object(tmp_path: Path) -> None:
-    with mock.patch.object(drafts, "sync_file", side_effect=OSError(errno.ENOSPC, "No space")), pytest.raises(StoreError, match=r"a: No space$"):
+def test_a_full_drive_is_named_and_leaves_no_object(tmp_path: Path) -> None:
+    with mock.patch.object(drafts, "sync_file", side_effect=OSError(errno.ENOSPC, "No space")), pytest.raises(StoreFull, match=r"is full: No space$"):
         using(tmp_path, lambda store: store.put("a", b"x"))
     eventually(lambda: names(tmp_path) == [DRAFTS])
 

@@ -15,7 +15,8 @@ from raftlog.core.tiering.segments import RemoteName, RemoteSegment
 from raftlog.errors import ObjectDamaged
 from raftlog.protocol.batches import Record, encode_batch
 from raftlog.protocol.checksum import crc32c
-from raftlog.storage.archived_copies import READ_BYTES, list_copies, read_batches, read_head, read_progress
+from raftlog.restore.sources import READ_BYTES, read_whole
+from raftlog.storage.archived_copies import list_copies, read_head, read_progress
 from raftlog.testing.simulation import virtual_time
 from raftlog.testing.simulation.memory_store import MemoryStore
 
@@ -42,7 +43,8 @@ def read(store: MemoryStore, notices: list[str]) -> list[bytes]:
     async def main() -> list[bytes]:
         client = store.client()
         head = await read_head(client, NAME, (await list_copies(client))[NAME], notice=notices.append)
-        return [part async for part in read_batches(client, NAME, head)]
+        parts = [part for piece in head.pieces async for part in read_whole(client, copy_key(NAME, piece.stamp), piece.size_bytes)]
+        return [b"".join(batch.content for batch in part) for part in parts]
 
     return virtual_time.run(main())
 
@@ -64,7 +66,7 @@ def test_an_older_head_is_used_if_the_newest_is_of_no_use(suffix: str) -> None:
 def test_damage_and_newer_formats_are_clear_errors() -> None:
     store = store_with(SMALL, SMALL)
     store.objects[SECOND + LOG] = b"\1" + SMALL[1:]
-    with pytest.raises(ObjectDamaged, match="offsets 1 to 1, is damaged"):
+    with pytest.raises(ObjectDamaged, match="is damaged between its bytes 0 and"):
         read(store, [])
     del store.objects[FIRST + LOG]
     with pytest.raises(ObjectDamaged, match="no older copy of a-topic-3 is whole"):

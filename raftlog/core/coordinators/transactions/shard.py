@@ -59,6 +59,7 @@ class TransactionShard:
     def __init__(self) -> None:
         self.transactions: dict[str, Transaction] = {}
         self.open_count = 0  # The number of transactions that have not ended.
+        self.committing_count = 0  # The number of those that have committed, and may lack markers.
         self._unmarked: set[str] = set()  # Transactions that the last coordinator has prepared.
         self._now: Instant | None = None  # The time of the last decision. None while the log is read.
         self._since_ms: dict[str, int] = {}  # When each transaction began, or an id without one was last used, on the monotonic clock.
@@ -70,6 +71,7 @@ class TransactionShard:
         transactional_id, transaction = record
         former = self.transactions.get(transactional_id)
         self.open_count += _is_open(transaction) - _is_open(former)
+        self.committing_count += _is_committing(transaction) - _is_committing(former)
         if transaction is not None:
             self.transactions[transactional_id] = transaction
             if self._now is not None and not (_is_open(former) and _is_open(transaction)):
@@ -121,6 +123,7 @@ class TransactionShard:
     def hand_over(self, successor: TransactionShard) -> Iterator[str]:
         successor.transactions, self.transactions = self.transactions, {}
         successor.open_count, self.open_count = self.open_count, 0
+        successor.committing_count, self.committing_count = self.committing_count, 0
         while self._since_ms:
             yield self._since_ms.popitem()[0]
 
@@ -274,6 +277,10 @@ def _check(transactional_id: str) -> None:
 
 def _is_open(transaction: Transaction | None) -> bool:
     return transaction is not None and transaction.state is State.ONGOING
+
+
+def _is_committing(transaction: Transaction | None) -> bool:
+    return transaction is not None and transaction.state is State.PREPARE_COMMIT
 
 
 def _end(transactional_id: str, prepared: Transaction, reply: Any, context: TurnContext, *, has_timed_out: bool = False) -> Outcome[Any]:

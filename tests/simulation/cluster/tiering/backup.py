@@ -24,6 +24,7 @@ class RestoredLog(NamedTuple):
     start: int
     end: int
     batches: list[Batch]
+    moment_end: int | None
 
 
 class Backup(NamedTuple):
@@ -51,7 +52,9 @@ def _log_of(partition: RestoredPartition, objects: Mapping[str, bytes], finished
         segments = segments_in(objects, partition.name.topic, partition.name.partition)
         remote = (batch for segment_id in segments.keys() & finished for batch in batches_in(segments[segment_id]["log"]))
         batches |= {batch for batch in remote if batch.end <= lineage.last.end_offset and lineage.epochs.epoch_at(batch.end - 1) == batch.epoch}
-    return RestoredLog(partition.start_offset, partition.end_offset, sorted(batch for batch in batches if batch.end > partition.start_offset))
+    return RestoredLog(
+        partition.start_offset, partition.end_offset, sorted(batch for batch in batches if batch.end > partition.start_offset), partition.moment_end
+    )
 
 
 def differences(backup: Backup, committed: Mapping[TopicPartition, Sequence[Batch]], starts: Mapping[TopicPartition, int]) -> Iterator[str]:

@@ -7,10 +7,9 @@ from unittest import mock
 
 from msgspec.structs import replace
 
-from raftlog.broker.tiering import removals
+from raftlog.broker.tiering import cuts, removals
 from raftlog.broker.tiering.archive import Archive
 from raftlog.broker.tiering.copy import Copy
-from raftlog.broker.tiering.progress import ProgressWriter
 from raftlog.broker.tiering.remote_files import RemoteFiles
 from raftlog.broker.tiering.remote_logs import ArchivedLogs
 from raftlog.broker.tiering.removals import Removals
@@ -99,7 +98,4 @@ def copy_continued_with_a_gap() -> Any:
 
 @mutant("brokers do not tell a restore which records were deleted", needs_tiering=True)
 def deletions_not_reported() -> Any:
-    def wrong(right: Any, self: ProgressWriter, partition: Any) -> Any:
-        return (entry := right(self, partition)) and replace(entry, start_offset=0)
-
-    return around(ProgressWriter, "_entry", wrong)
+    return around(cuts, "Cut", lambda right, **fields: replace(right(**fields), start_offset=0))

@@ -13,6 +13,7 @@ from tests.simulation.cluster.plans import Plan
 SETTINGS: Final = {
     "archive.url": "/archive",
     "archive.interval.ms": "3000",
+    "archive.history.ms": "0",
     "log.retention.check.interval.ms": "1000",
     "remote.fetch.max.wait.ms": "300",
 }

@@ -143,8 +143,8 @@ class Scene(Client):
             assert not result.error_code, result
             self.written += enumerate(values, result.base_offset) if partition == 0 else ()
 
-    def transactional(self, name: str) -> TransactionalProducer:
-        return TransactionalProducer(name, *self._args, transactional_id=name, is_old=False)
+    def transactional(self, name: str, *, is_old: bool = False) -> TransactionalProducer:
+        return TransactionalProducer(name, *self._args, transactional_id=name, is_old=is_old)
 
     async def fetch(self, offsets: Mapping[int, int], *, size_bytes: int = 1 << 20) -> list[Fields]:
         """Fetch committed records once, from an offset of each of these partitions."""

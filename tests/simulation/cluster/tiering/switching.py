@@ -181,6 +181,8 @@ class Switching:
         is_unreported = scene.cluster.loop.time() < self._off_s + REPORTED_S  # A gap in the segments then counts, although the copy has all.
         assert not backup.losses or is_unreported, backup.losses
         assert log.start <= self._start_max and self._restored_end <= max(log.end, self._start_max), f"a restore gives only {log[:2]}"
-        assert list(records) == list(range(log.start, log.end)) and all(written.get(offset, value) == value for offset, value in records.items())
+        deleted = range(log.moment_end or 0, self._start_max)  # After the moment, and perhaps before their upload.
+        assert list(records) == [offset for offset in range(log.start, log.end) if offset in records or offset not in deleted]
+        assert all(written.get(offset, value) == value for offset, value in records.items())
         self._restored_end = max(self._restored_end, log.end)
         return log

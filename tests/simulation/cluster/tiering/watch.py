@@ -162,6 +162,9 @@ class TierWatch:
                 self.look()
                 for name, found in backup.logs.items():
                     expected = [batch for batch in self.committed.get(name, ()) if found.start < batch.end <= found.end]
+                    if found.moment_end is not None:  # Later records may have been deleted before their upload.
+                        deleted = range(found.moment_end + 1, self._starts[name] + 1)
+                        expected = [batch for batch in expected if batch.end not in deleted or batch in found.batches]
                     is_late = found.start > self._starts[name] and not any(loss.startswith(f"{name}:") for loss in backup.losses)
                     if name.topic in self._retention_bytes and (found.batches != expected or is_late):
                         self.report("wrong early backup", f"a restore gives {name} from {found.start} to {found.end} in {len(found.batches)} batches")

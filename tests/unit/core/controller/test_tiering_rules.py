@@ -25,6 +25,7 @@ NODE = {"node.id": "1", "controller.quorum.voters": "1@h:1", "listeners": "PLAIN
 SETTINGS = load(overrides={**NODE, "archive.exclude.topics": "tmp-*"})
 DELETING = {"remote.log.delete.on.disable": "true"}
 TIERED = {"remote.storage.enable": "true"}
+BY_DEFAULT = {"remote.storage.enable": tiering.BY_DEFAULT}
 BOTH = (ARCHIVE_FEATURE, TIERS_NEW_TOPICS_FEATURE)
 
 
@@ -57,7 +58,7 @@ def alter(image, name, configs):
 @pytest.mark.parametrize(
     ("name", "configs", "expected"),
     [
-        ("orders", {}, "true"),
+        ("orders", {}, tiering.BY_DEFAULT),
         ("orders", {"remote.storage.enable": "false"}, "false"),
         ("prices", {"cleanup.policy": "compact"}, None),
         ("tmp-1", {}, None),
@@ -83,7 +84,7 @@ def test_tiering_waits_for_all_nodes() -> None:
         ({"cleanup.policy": "compact,delete"}, "compacted topics. To compact this one, also set remote.storage.enable=false"),
         ({"cleanup.policy": "compact", "remote.storage.enable": "false", "remote.log.delete.on.disable": "true"}, None),
         ({"remote.storage.enable": "false"}, "remote.log.delete.on.disable=true"),
-        ({"remote.storage.enable": None}, "remote.log.delete.on.disable=true"),
+        ({"remote.storage.enable": None}, None),
         ({"retention.ms": "10", "local.retention.ms": "11"}, "within retention.ms"),
         ({"retention.bytes": "10", "local.retention.bytes": "-1"}, "within retention.bytes"),
         ({"remote.log.copy.disable": "true", "local.retention.ms": "1"}, "the same as retention.ms"),
@@ -98,13 +99,25 @@ def test_changes_of_a_tiered_topic(changes, problem) -> None:
 
 
 @pytest.mark.parametrize(
-    ("configs", "kept"), [({"retention.ms": "5"}, TIERED), (DELETING, TIERED), (DELETING | {"remote.storage.enable": "false"}, {})]
+    ("configs", "kept"), [({"retention.ms": "5"}, BY_DEFAULT), (DELETING, BY_DEFAULT), (DELETING | {"remote.storage.enable": "false"}, {})]
 )
 def test_a_request_that_replaces_all_configs_ends_tiering_only_with_consent(configs, kept) -> None:
     image, _ = create(cluster(BOTH), "orders", {"segment.ms": "1000"})
     listed = [Fields(name=name, value=value) for name, value in configs.items()]
     request = Fields(resources=[Fields(resource_type=r.RESOURCE_TOPIC, resource_name="orders", configs=listed)], validate_only=False)
     assert dict(applied(image, decide_alter_configs(image, request, settings=SETTINGS).records).topic_configs("orders")) == configs | kept
+
+
+@pytest.mark.parametrize(
+    ("features", "stored", "after"),
+    [(BOTH, TIERED, BY_DEFAULT), (BOTH, BY_DEFAULT, BY_DEFAULT), (BOTH[:1], BY_DEFAULT, BY_DEFAULT), (BOTH[:1], TIERED, {})],
+)
+def test_removing_the_config_returns_to_a_default_that_was_ever_on(features, stored, after) -> None:
+    image, _ = create(cluster(features), "orders", stored | DELETING)
+    removal = Fields(name="remote.storage.enable", value=None, config_operation=1)
+    request = Fields(resources=[Fields(resource_type=r.RESOURCE_TOPIC, resource_name="orders", configs=[removal])], validate_only=False)
+    records = decide_incremental_alter_configs(image, request, settings=SETTINGS).records
+    assert dict(applied(image, records).topic_configs("orders")) == after | DELETING
 
 
 def test_a_broker_without_the_archive_is_refused_once_a_topic_is_tiered() -> None:

@@ -1,0 +1,138 @@
+"""`Admin`'s methods for the archive of a raftlog cluster."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+from raftlog.client.errors import ClientError
+from raftlog.client.progress import OnProgress, Progress
+from raftlog.protocol import archive_questions
+from raftlog.protocol.archive_report import FULL, REFUSED, ArchiveReport
+
+from .checked_calls import seconds_of
+from .connected import Connected
+from .queries.archive import archive_reports, ask, order
+
+PAUSE_S: Final = 0.25
+REPEAT_S: Final = 5.0  # An order is repeated, because a partition may have got another leader.
+WAIT_S_DEFAULT: Final = 300.0
+WAIT_S_MAX: Final = 7 * 86_400
+
+
+class ArchiveAdmin(Connected):
+    """Works with the archive. Only raftlog's brokers have one."""
+
+    def archive_now(self, *, wait_s: float = WAIT_S_DEFAULT, on_progress: OnProgress | None = None) -> None:
+        """Archive all that was committed before this call, and wait for that.
+
+        Raises ClientError if the cluster has no archive or may not write to it, if the store is
+        full, or after `wait_s`. The error says what is still waiting, and the uploads continue.
+        """
+        wait_s = seconds_of(wait_s, "wait_s", minimum=0, maximum=WAIT_S_MAX)
+        self._archive_now(wait_s, on_progress, fatal_kinds=(REFUSED, FULL))
+
+    def free_archive(self, *, dry_run: bool = False, wait_s: float = WAIT_S_DEFAULT, on_progress: OnProgress | None = None) -> list[str]:
+        """Make room in the archive, also if its store is full. Return a line for each thing that is given up.
+
+        That is all moments before this call, the deleted topics, and the deleted records. None of them can be restored afterwards.
+        Then this does what `archive_now` does. With `dry_run`, it only returns the lines. Raises ClientError.
+        """
+        wait_s = seconds_of(wait_s, "wait_s", minimum=0, maximum=WAIT_S_MAX)
+        nodes = list(self._writable_archive())
+        if dry_run:
+            return [line for node in nodes for line in self._lines(node, archive_questions.FREEABLE, wait_s)]
+        lines = self._order_all(nodes, archive_questions.FREE, wait_s)
+        # The brokers report a full store until their next attempt has worked.
+        self._archive_now(wait_s, on_progress, fatal_kinds=(REFUSED,))
+        # The moment that was the newest one may lack records now.
+        self._order_all(nodes, archive_questions.FREE_MOMENTS, wait_s)
+        return lines
+
+    def _order_all(self, nodes: Sequence[int], what: str, wait_s: float) -> list[str]:
+        lines: list[str] = []
+        for node in nodes:
+            order(self._brokers, node, what)
+            lines += self._lines(node, archive_questions.FREED, wait_s)
+        return lines
+
+    def _lines(self, node: int, question: str, wait_s: float) -> Sequence[str]:
+        answer = ask(self._brokers, node, question, wait_s=wait_s)
+        if answer is None:
+            raise ClientError(f"broker {node} is of an earlier release, which can't do this")
+        if answer.is_pending:
+            raise ClientError(f"broker {node} is still at work after {wait_s:g} s")
+        if answer.error:
+            raise ClientError(f"broker {node}: {answer.error}")
+        return answer.lines
+
+    def _archive_now(self, wait_s: float, on_progress: OnProgress | None, *, fatal_kinds: Sequence[str]) -> None:
+        reports = self._writable_archive()
+        start_s = time.monotonic()
+        ordered_s = start_s - REPEAT_S
+        while True:
+            if time.monotonic() - ordered_s >= REPEAT_S:
+                ordered_s = time.monotonic()
+                for node in reports:
+                    order(self._brokers, node, archive_questions.NOW)
+            time.sleep(PAUSE_S)
+            # Measured before the requests: an age up to this one is then from after the start.
+            elapsed_s = time.monotonic() - start_s
+            reports = self._writable_archive()
+            _check_problems(reports, fatal_kinds)
+            reason = self._without_leader() or _still_waiting(reports, age_ms_max=1000 * elapsed_s)
+            if reason is None:
+                return
+            if elapsed_s >= wait_s:
+                raise ClientError(f"the archive is not complete after {wait_s:g} s: {reason}")
+            if on_progress is not None:
+                on_progress(Progress(reason, completed=0))
+
+    def _writable_archive(self) -> dict[int, ArchiveReport]:
+        """Return the report of each broker. Raises ClientError unless all write to an archive."""
+        found = {}
+        for node, report in self._brokers.retry(lambda: archive_reports(self._brokers)).items():
+            if report is None:
+                raise ClientError(f"broker {node} has no archive; see `raftlog docs archive`")
+            if report.is_read_only:
+                raise ClientError(f"broker {node} only reads the archive: archive.read.only is set")
+            found[node] = report
+        if not found:
+            raise ClientError("no broker is running")
+        return found
+
+    def _without_leader(self) -> str | None:
+        for topic in self._brokers.retry(self._brokers.metadata).topics:
+            for partition in topic.partitions:
+                if partition.leader_id < 0:
+                    return f"{topic.name}-{partition.partition_index} has no leader"
+        return None
+
+
+def _check_problems(reports: Mapping[int, ArchiveReport], fatal_kinds: Sequence[str]) -> None:
+    """Raise ClientError for a problem that does not end by itself."""
+    for node, report in reports.items():
+        for problem in report.problems:
+            if problem.kind in fatal_kinds:
+                advice = ". `raftlog cluster archive --free` makes room" if problem.kind == FULL else ""
+                raise ClientError(f"broker {node} can't archive: {problem.error}{advice}")
+
+
+def _still_waiting(reports: Mapping[int, ArchiveReport], *, age_ms_max: float) -> str | None:
+    """Return why the archive may lack something that is older than `age_ms_max`, or None."""
+    for node, report in reports.items():
+        age_ms = max(report.unarchived_ms, report.state_behind_ms, report.moment_behind_ms)
+        if report.is_age_known and age_ms <= age_ms_max:
+            continue
+        if report.problems:
+            return f"broker {node}: {report.problems[0].work} failed: {report.problems[0].error}"
+        if not report.is_claimed:
+            return f"broker {node} has just started, and waits up to 75 s before it uploads"
+        if report.slowest is not None and report.slowest.is_held:
+            return f"an open transaction holds back the records of {report.slowest.partition}"
+        if report.slowest is not None:
+            return f"broker {node} is uploading {report.slowest.partition}"
+        holders = [each.moment_holder for each in reports.values() if each.moment_holder]
+        return holders[0] if holders else "the cluster is recording a moment"
+    return None

@@ -1,0 +1,122 @@
+"""Requests about the archive of a raftlog cluster, and about what lies there."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+from raftlog.client.brokers import Brokers
+from raftlog.client.errors import ClientError
+from raftlog.ids import TopicPartition
+from raftlog.protocol.archive_questions import ORDER, OWNER, Answer
+from raftlog.protocol.archive_report import CONFIG_NAME, ArchiveReport
+
+from .configs import (
+    BROKER,
+    SET,
+    TOPIC,
+    Change,
+    Resource,
+    alter_configs,
+    describe_configs,
+    describe_several,
+)
+from .offsets import EARLIEST, EARLIEST_LOCAL, LATEST_TIERED, known_offsets
+
+TIERED: Final = "remote.storage.enable"
+OWNER_WAIT_S: Final = 7.0  # A broker needs five seconds to be sure that a copy has the archive.
+
+
+class Placement(NamedTuple):
+    """Where the records of a tiered partition are. Each end is exclusive."""
+
+    start_offset: int
+    local_start_offset: int  # The earlier records are not on the leader's disk.
+    archived_end_offset: int
+
+    @property
+    def remote_count(self) -> int:
+        """The number of offsets that only the archive has."""
+        return self.local_start_offset - self.start_offset
+
+
+def archive_reports(brokers: Brokers) -> dict[int, ArchiveReport | None]:
+    """Return the report of each broker that answers, or None if it has no archive.
+
+    Raises ClientError.
+    """
+    found: dict[int, ArchiveReport | None] = {}
+    for node in brokers.node_ids():
+        text = _hidden_config(brokers, node, CONFIG_NAME)
+        try:
+            found[node] = None if text is None else ArchiveReport.parse(text)
+        except ValueError as error:
+            raise ClientError(f"the report of broker {node} on the archive can't be read: {error}") from None
+    return found
+
+
+def ask(brokers: Brokers, node: int, question: str, *, wait_s: float) -> Answer | None:
+    """Return a broker's answer, which is pending if it takes longer than `wait_s`.
+
+    Return None if the broker has no archive, or is of an earlier release. Raises ClientError.
+    """
+    deadline_s = time.monotonic() + wait_s
+    while (text := _hidden_config(brokers, node, question)) is not None:  # The broker pauses.
+        try:
+            answer = Answer.parse(text)
+        except ValueError as error:
+            raise ClientError(f"the answer of broker {node} can't be read: {error}") from None
+        if not answer.is_pending or time.monotonic() >= deadline_s:
+            return answer
+    return None
+
+
+def order(brokers: Brokers, node: int, what: str) -> None:
+    """Give an order to a broker that has an archive. Raises ClientError."""
+    resource = Resource(BROKER, str(node))
+    error = alter_configs(brokers, {resource: [Change(ORDER, SET, what)]})[resource]
+    if error is not None and "Unknown broker config" in str(error):
+        raise ClientError(f"broker {node} is of an earlier release, which can't do this")
+    if error is not None:
+        raise error
+
+
+def ask_owner(brokers: Brokers) -> Answer | None:
+    """Ask whether the archive is this cluster's. See `ask`."""
+    nodes = brokers.node_ids()
+    return ask(brokers, nodes[0], OWNER, wait_s=OWNER_WAIT_S) if nodes else None
+
+
+def _hidden_config(brokers: Brokers, node: int, name: str) -> str | None:
+    configs = describe_configs(brokers, Resource(BROKER, str(node)), [name])
+    return next((config.value or "" for config in configs if config.name == name), None)
+
+
+def tiered_among(brokers: Brokers, topics: Sequence[str]) -> list[str]:
+    """Return those topics that are known to be tiered. Raises ClientError."""
+    if not topics:
+        return []
+    resources = [Resource(TOPIC, name) for name in topics]
+    found = describe_several(brokers, resources, [TIERED], with_synonyms=False)
+    return [
+        resource.name for resource, configs in found.items() if not isinstance(configs, ClientError) and any(each.value == "true" for each in configs)
+    ]
+
+
+def placements_of(brokers: Brokers, topics: Sequence[str]) -> dict[TopicPartition, Placement | None]:
+    """Return where the records of tiered topics are, or None if a leader does not answer.
+
+    Raises ClientError.
+    """
+    leaders = brokers.leaders(topics) if topics else {}
+    keys = sorted(leaders)
+    starts = known_offsets(brokers, keys, EARLIEST, leaders=leaders)
+    local_starts = known_offsets(brokers, keys, EARLIEST_LOCAL, leaders=leaders)
+    last_tiered = known_offsets(brokers, keys, LATEST_TIERED, leaders=leaders)
+    found: dict[TopicPartition, Placement | None] = dict.fromkeys(keys)
+    for key in starts.keys() & local_starts.keys():
+        local_start = max(starts[key], local_starts[key])
+        archived_end = max(local_start, last_tiered.get(key, -1) + 1)
+        found[key] = Placement(starts[key], local_start, archived_end)
+    return found

@@ -1,0 +1,51 @@
+"""Does what the commands ask for with the questions and orders of `protocol/archive_questions.py`."""
+
+from __future__ import annotations
+
+from raftlog.background import BackgroundTasks
+from raftlog.broker.cluster.metadata import MetadataFollower
+from raftlog.broker.tiering.archive import Archive
+from raftlog.broker.tiering.freeing import Freeing
+from raftlog.broker.tiering.questions import Questions, Work
+from raftlog.broker.tiering.recorder import Recorder
+from raftlog.broker.tiering.take_losses import take_losses
+from raftlog.errors import InvalidRequest
+from raftlog.protocol import archive_questions as names
+from raftlog.protocol.archive_questions import Answer
+
+
+class OperatorRequests:
+    """A question changes nothing, because a client needs only the right to describe for it."""
+
+    def __init__(self, archive: Archive, recorder: Recorder, freeing: Freeing, metadata: MetadataFollower, background: BackgroundTasks) -> None:
+        self._archive = archive
+        self._recorder = recorder
+        self._questions = Questions(archive, background)
+        self._work_of_questions: dict[str, Work] = {
+            names.OWNER: self._check_owner,
+            names.TAKE_LOSSES: lambda: take_losses(archive, metadata.image),
+            names.FREEABLE: freeing.preview,
+        }
+        self._work_of_orders: dict[str, Work] = {
+            names.FREE: freeing.free,
+            names.FREE_MOMENTS: freeing.free_moments,
+        }
+
+    async def answer(self, question: str) -> Answer:
+        if question in self._work_of_questions:
+            self._questions.begin(question, self._work_of_questions[question])
+        return await self._questions.answer(question)
+
+    def obey(self, order: str) -> None:
+        """Begin to carry out an order. Raises InvalidRequest."""
+        if order == names.NOW:
+            self._archive.ordered_ms = self._archive.clock.wall_ms()
+            self._recorder.request()
+        elif order not in self._work_of_orders:
+            raise InvalidRequest(f"The archive knows no order {order!r}.")
+        elif not self._questions.begin_again(names.FREED, self._work_of_orders[order]):
+            raise InvalidRequest("This broker is still making room in the archive.")
+
+    async def _check_owner(self) -> list[str]:
+        await self._archive.claim.require_own()
+        return []

@@ -1,0 +1,44 @@
+"""Holds back the commits of transactions while the archive records a moment, so that none has its markers in only some partitions."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import Final
+
+PAUSE_MS_MAX: Final = 2000  # A pause ends by itself, in case the broker that asked for it has failed.
+
+
+class CommitPause:
+    """`passing_count` is the number of commits that have passed, and are not decided yet."""
+
+    def __init__(self) -> None:
+        self.passing_count = 0
+        self._ended = asyncio.Event()
+        self._ended.set()
+        self._timer: asyncio.TimerHandle | None = None
+
+    @property
+    def is_on(self) -> bool:
+        return not self._ended.is_set()
+
+    def begin(self) -> None:
+        self.end()  # The commits that have waited for an earlier pause do not wait again.
+        self._ended.clear()
+        self._timer = asyncio.get_running_loop().call_later(PAUSE_MS_MAX / 1000, self.end)
+
+    def end(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        self._ended.set()
+
+    @asynccontextmanager
+    async def passing(self) -> AsyncIterator[None]:
+        """Wait for the end of a pause. The body decides the commit."""
+        await self._ended.wait()
+        self.passing_count += 1
+        try:
+            yield
+        finally:
+            self.passing_count -= 1

@@ -1,0 +1,99 @@
+"""The moments that a restore can return to, below `raftlog/moments/`.
+
+A moment has the cluster's metadata, and one cut for each partition. Whatever refers to records or removes them was read before the
+ends of the records, so it is never ahead of them. A moment is written only when the archive has all of its records, and none of them
+leaves the archive before the moment does. `broker/tiering/recorder.py` has the steps.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+from msgspec import Struct
+
+from raftlog.core.metadata.features import MOMENTS_FEATURE
+from raftlog.core.metadata.image import MetadataImage
+from raftlog.core.tiering.copies import Stamp
+from raftlog.core.tiering.envelope import StoredOffset, pack, unpack
+from raftlog.environment import Buffer
+from raftlog.errors import ObjectDamaged
+from raftlog.ids import LeaderEpoch, Offset, TopicId
+
+MOMENTS: Final = "raftlog/moments/"
+VERSION: Final = 1
+
+_KEY: Final = re.compile(re.escape(MOMENTS) + "([0-9]{10})-([0-9]{20})-([0-9]{15})")
+
+
+class MomentId(NamedTuple):
+    """Names a moment. The owner's generation and the number order the moments, so a wrong clock can't."""
+
+    generation: int
+    number: int
+    time_ms: int  # When the recording began, by the keeper's clock.
+
+    @property
+    def key(self) -> str:
+        return f"{MOMENTS}{self.generation:010d}-{self.number:020d}-{self.time_ms:015d}"
+
+
+class Cut(Struct, frozen=True, array_like=True, gc=False):
+    """One partition at a moment. `end_offset` is exclusive."""
+
+    topic_id: TopicId
+    partition: int
+    start_offset: StoredOffset
+    end_offset: StoredOffset
+    epochs: tuple[tuple[LeaderEpoch, Offset], ...]  # Each leader epoch with its first offset.
+    head: Stamp | None  # The newest head of its copy, if it has one.
+    is_copied: bool  # That head has its records, and no later record has compacted them.
+    is_tiered: bool  # Remote segments have the records that the copy lacks.
+
+    @property
+    def is_archived(self) -> bool:
+        """False for a partition that is excluded from the archive."""
+        return self.is_copied or self.is_tiered
+
+
+class Moment(Struct, frozen=True, kw_only=True):
+    """Only a partition that is excluded from the archive may lack a cut."""
+
+    id: MomentId
+    metadata_offset: Offset
+    state: bytes  # The metadata, in the format of `state.py`.
+    cuts: list[Cut]
+
+    def cuts_by_partition(self) -> dict[tuple[TopicId, int], Cut]:
+        return {(cut.topic_id, cut.partition): cut for cut in self.cuts}
+
+    def encode(self) -> bytes:
+        return pack(self, version=VERSION)
+
+    @classmethod
+    def decode(cls, moment_id: MomentId, content: Buffer) -> Moment:
+        """Raises ObjectDamaged, NewerFormat."""
+        moment = unpack(moment_id.key, content, cls, version=VERSION)
+        if moment.id != moment_id:
+            raise ObjectDamaged(f"{moment_id.key} in the archive is damaged: it has the content of another object")
+        return moment
+
+
+def parse_key(key: str) -> MomentId | None:
+    match = _KEY.fullmatch(key)
+    return None if match is None else MomentId(*map(int, match.groups()))
+
+
+def has_moments(image: MetadataImage) -> bool:
+    """Return True if all brokers record moments. One of an earlier release would delete what they need."""
+    brokers = image.brokers.values()
+    return bool(brokers) and all(MOMENTS_FEATURE in broker.features for broker in brokers)
+
+
+def moments_before(moments: Sequence[MomentId], time_ms: int) -> list[MomentId]:
+    """Return the oldest moments, as far as no restore to `time_ms` or a later time needs them. That is never the newest one."""
+    count = 0
+    while count + 1 < len(moments) and moments[count + 1].time_ms <= time_ms:
+        count += 1
+    return list(moments[:count])

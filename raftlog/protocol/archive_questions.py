@@ -1,0 +1,57 @@
+"""What the commands ask a broker about its archive, and what they order it to do.
+
+A question is a hidden config of the broker in DescribeConfigs, and its value is the answer. An order is a hidden config in
+IncrementalAlterConfigs, which the broker carries out and does not store. So both need the usual rights on the cluster.
+A broker without an archive leaves a question out, as Kafka and earlier releases do.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from raftlog.protocol.aside_report import BYTES_MAX
+
+OWNER: Final = "raftlog.archive.owner"  # The answer has an error unless the archive is this cluster's.
+TAKE_LOSSES: Final = "raftlog.archive.take.losses"  # What `archive.claim=take` would give up.
+FREEABLE: Final = "raftlog.archive.freeable"  # What the order FREE would give up.
+FREED: Final = "raftlog.archive.freed"  # The result of the last order FREE or FREE_MOMENTS.
+QUESTIONS: Final = frozenset({OWNER, TAKE_LOSSES, FREEABLE, FREED})
+
+ORDER: Final = "raftlog.archive.order"
+NOW: Final = "now"  # Archive all that is waiting.
+FREE: Final = "free"  # Give up old moments, deleted topics and deleted records.
+FREE_MOMENTS: Final = "free.moments"  # Give up only the old moments.
+
+LINES_MAX: Final = 50
+ERROR_CHARACTERS_MAX: Final = 2000
+
+
+class Answer(msgspec.Struct, frozen=True, kw_only=True):
+    """The answer to a question. While `is_pending`, the broker is still at work: ask again."""
+
+    is_pending: bool = False
+    error: str = ""
+    lines: tuple[str, ...] = ()
+
+    def format(self) -> str:
+        """Return the answer, with as many lines as fit. A last line counts the others."""
+        count = LINES_MAX
+        error = self.error[:ERROR_CHARACTERS_MAX]
+        while True:
+            lines = self.lines[:count]
+            if count < len(self.lines):
+                lines += (f"and {len(self.lines) - count:,} more",)
+            text = msgspec.json.encode(msgspec.structs.replace(self, error=error, lines=lines))
+            if len(text) <= BYTES_MAX:
+                return text.decode()
+            count //= 2
+
+    @classmethod
+    def parse(cls, text: str) -> Answer:
+        """Raises ValueError."""
+        try:
+            return msgspec.json.decode(text, type=cls)
+        except msgspec.DecodeError as error:
+            raise ValueError(str(error)) from None

@@ -1,0 +1,123 @@
+"""Chooses the moment of a restore, and the metadata that goes with it. Each coroutine raises StoreError."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import Final, Literal, TypeAlias
+
+from raftlog.client.errors import InvalidArgument
+from raftlog.core.tiering.moments import Moment, MomentId
+from raftlog.core.tiering.progress import Progress
+from raftlog.core.tiering.state import State, decode_state, state_stamp
+from raftlog.environment import ObjectStore
+from raftlog.errors import ObjectDamaged, ObjectMissing
+from raftlog.slices import in_slices
+from raftlog.storage.archived_cluster import read_last_whole_link, read_state, state_keys
+from raftlog.storage.archived_moments import list_moments, read_moment
+from raftlog.text.display import iso_time
+
+LATEST: Final = "latest"
+NO_MOMENT: Final = (
+    "the archive has no moment: it is new, or a broker of an earlier release or of Apache Kafka was in its cluster. Groups may be ahead of "
+    "their programs' output, and purged input may have no output. Reset the groups to before `complete until`"
+)
+
+At: TypeAlias = int | Literal["latest"] | None
+"""A time in milliseconds, or the newest moment, at which all partitions are cut. None: the newest moment, and all later records."""
+
+
+@dataclass(slots=True, kw_only=True)
+class Basis:
+    """`state` is the metadata of the new cluster, and `earlier` that of the moment. `losses` are about objects that could not be used."""
+
+    state: State
+    moment: Moment | None = None
+    earlier: State | None = None
+    losses: list[str] = field(default_factory=list)
+    notices: list[str] = field(default_factory=list)
+
+
+async def restorable_moments(store: ObjectStore) -> list[MomentId]:
+    """Return the moments, the oldest first. Those from before `archive.claim=take` may be of another copy of the cluster."""
+    owner = await read_last_whole_link(store, notice=lambda _: None)
+    taken_generation = 0 if owner is None else owner.taken_generation
+    return [each for each in await list_moments(store) if each.generation >= taken_generation]
+
+
+async def choose_basis(store: ObjectStore, at: At, reports: Sequence[Progress] = ()) -> Basis:
+    """`reports` were read before this call. Raises InvalidArgument if the archive has no such moment."""
+    moments = await restorable_moments(store)
+    wanted = [each for each in moments if not isinstance(at, int) or each.time_ms <= at]
+    losses = [] if isinstance(at, int) else _missing(moments, reports)
+    found = await _newest_whole(store, wanted, losses)
+    if at is None:
+        basis = await _with_later_metadata(store, found)
+    elif found is not None:
+        basis = found
+    elif losses:
+        raise ObjectDamaged(f"{losses[0]}, and no older one is whole. Restore without --at")
+    else:
+        raise InvalidArgument(_no_such_moment(moments, at))
+    if basis.moment is not None or basis.state.head.has_moments:
+        basis.losses += (f"{loss}. The groups and deletions of that moment are lost" for loss in losses)
+    return basis
+
+
+def _missing(moments: Sequence[MomentId], reports: Sequence[Progress]) -> list[str]:
+    """Name the newest moment that a broker has known, if it is gone."""
+    generation = max((report.generation for report in reports), default=0)
+    known = max((report.moment for report in reports if report.moment is not None and report.moment.generation == generation), default=None)
+    return [f"{known.key} is missing"] if known is not None and (not moments or moments[-1] < known) else []
+
+
+async def _newest_whole(store: ObjectStore, moments: Sequence[MomentId], losses: list[str]) -> Basis | None:
+    for moment_id in reversed(moments):
+        try:
+            moment = await read_moment(store, moment_id)
+            state = await in_slices(decode_state(moment_id.key, moment.state))
+        except (ObjectMissing, ObjectDamaged) as error:
+            losses.append(str(error))
+        else:
+            return Basis(state=state, moment=moment, earlier=state)
+    return None
+
+
+async def _with_later_metadata(store: ObjectStore, found: Basis | None) -> Basis:
+    """Take the newest state, if it is newer than the moment."""
+    losses: list[str] = []
+    if found is None:
+        state = await read_state(store, notice=losses.append)
+        return Basis(state=state, losses=losses, notices=[NO_MOMENT])
+    keys = await state_keys(store)
+    newest = state_stamp(keys[0]) if keys else None
+    own = found.state.head.stamp
+    if newest is None or (newest.generation, newest.offset) <= (own.generation, own.offset):
+        return found
+    try:
+        state = await read_state(store, notice=found.losses.append)
+    except ObjectDamaged as error:
+        found.losses.append(f"{error}. The metadata of the moment is used")
+        return found
+    if (state.head.stamp.generation, state.head.stamp.offset) <= (own.generation, own.offset):
+        return found
+    if not state.head.has_moments:  # An earlier release has run since, and has deleted what the moment needs.
+        return Basis(state=state, losses=found.losses, notices=[NO_MOMENT])
+    found.state = state
+    return found
+
+
+def _no_such_moment(moments: Sequence[MomentId], at: At) -> str:
+    if not moments or not isinstance(at, int):
+        return "the archive has no moment: it is new, or not all brokers of its cluster were upgraded. Restore without --at"
+    return f"the archive has no moment before {iso_time(at)}. The oldest is {iso_time(moments[0].time_ms)}; see --list"
+
+
+def holder_notices(basis: Basis, reports: Sequence[Progress]) -> list[str]:
+    """Say what has kept the cluster from recording a later moment."""
+    moment_id = None if basis.moment is None else basis.moment.id
+    generation = basis.state.head.stamp.generation
+    held = [report for report in reports if report.moment_holder and report.moment == moment_id and report.generation == generation]
+    if not held:
+        return []
+    return [f"the next moment was held back, because {max(held, key=lambda report: report.written_ms).moment_holder}"]

@@ -1,0 +1,122 @@
+"""Reads the batches of a remote segment, or of a piece of a copy. Both have the same three objects.
+
+A whole one is read against the checksums in its manifest. A damaged one is salvaged: each batch has a checksum of its own.
+Each coroutine raises StoreError.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Iterator
+from typing import Final, NamedTuple
+
+from raftlog.core.tiering.objects import BLOCK_BYTES, LOG, MANIFEST, Manifest
+from raftlog.environment import ObjectStore
+from raftlog.errors import CorruptMessage, ObjectDamaged, UnsupportedForMessageFormat
+from raftlog.ids import Offset
+from raftlog.protocol.batches import HEADER_BYTES, BatchHeader, parse_header, size_at, verify
+from raftlog.protocol.checksum import crc32c
+from raftlog.storage.stores.limits import MANIFEST_BYTES_MAX, get_limited
+
+READ_BYTES: Final = 8 * BLOCK_BYTES
+MAGIC_POSITION: Final = 16  # Where a batch has its format, which is always 2.
+MAGIC: Final = b"\x02"
+
+
+class Source(NamedTuple):
+    """An object with all records that a log has in a range of offsets. `end_offset` is exclusive."""
+
+    key: str | None  # Without a suffix. None if compaction has left no record in the range.
+    start_offset: Offset
+    end_offset: Offset
+    size_bytes: int | None  # None if the manifest can't be read. Then `end_offset` is only a limit.
+    is_piece: bool
+
+
+class Batch(NamedTuple):
+    header: BatchHeader
+    content: memoryview
+
+
+async def read_whole(store: ObjectStore, key: str, size_bytes: int) -> AsyncIterator[list[Batch]]:
+    """Yield all batches, several at a time. Raises ObjectMissing, and ObjectDamaged before it would yield a damaged one."""
+    try:
+        manifest = Manifest.parse(await get_limited(store, key + MANIFEST, MANIFEST_BYTES_MAX))
+    except ValueError as error:
+        raise ObjectDamaged(f"{key}{MANIFEST} can't be used: {error}") from None
+    rest = b""
+    for start in range(0, size_bytes, READ_BYTES):
+        end = min(start + READ_BYTES, size_bytes)
+        content = memoryview(await store.get(key + LOG, start=start, end=end))
+        if len(content) != end - start or not _matches(content, start, manifest):
+            raise ObjectDamaged(f"{key}{LOG} is damaged between its bytes {start} and {end - 1}")
+        try:
+            batches, rest = _split(rest + content)
+        except (CorruptMessage, UnsupportedForMessageFormat) as error:
+            raise ObjectDamaged(f"{key}{LOG} has a damaged batch: {error}") from None
+        yield batches
+    if rest:
+        raise ObjectDamaged(f"{key}{LOG} is damaged: it ends within a batch")
+
+
+def _matches(content: memoryview, position: int, manifest: Manifest) -> bool:
+    """Return True if blocks have their checksums. The manifests of Apache Kafka have none."""
+    if manifest.checksums is None:
+        return True
+    found = tuple(crc32c(content[start : start + BLOCK_BYTES]) for start in range(0, len(content), BLOCK_BYTES))
+    first = position // BLOCK_BYTES
+    return found == manifest.checksums.blocks[first : first + len(found)]
+
+
+def _split(content: bytes) -> tuple[list[Batch], bytes]:
+    """Return the whole batches, and the rest. Raises CorruptMessage, UnsupportedForMessageFormat."""
+    view, position, batches = memoryview(content), 0, []
+    while position + HEADER_BYTES <= len(view) and position + size_at(view, position) <= len(view):
+        header = verify(view, position)
+        batches.append(Batch(header, view[position : position + header.size_bytes]))
+        position += header.size_bytes
+    return batches, content[position:]
+
+
+def salvage(content: bytes, size_bytes: int | None) -> Iterator[Batch | None]:
+    """Yield the batches that are whole, and None where others are not. `size_bytes` is the size that the object should have."""
+    view, position, end_offset = memoryview(content), 0, 0
+    while 0 <= position < len(view):
+        header = _whole_at(view, position, end_offset)
+        if header is None:
+            yield None
+            position = _next_whole(content, position, end_offset)
+        else:
+            yield Batch(header, view[position : position + header.size_bytes])
+            position, end_offset = position + header.size_bytes, header.end_offset
+    if size_bytes is not None and len(view) < size_bytes:
+        yield None
+
+
+def _whole_at(view: memoryview, position: int, end_offset: Offset) -> BatchHeader | None:
+    """Return the header of a batch that is whole, or None. Its checksum does not cover its offset, so its neighbours must confirm that."""
+    if position + HEADER_BYTES > len(view):
+        return None
+    try:
+        header = verify(view, position)
+    except (CorruptMessage, UnsupportedForMessageFormat):
+        return None
+    after = position + header.size_bytes
+    if header.base_offset > end_offset and after + HEADER_BYTES <= len(view) and parse_header(view, after).base_offset < header.end_offset:
+        return None
+    return header if header.base_offset >= end_offset else None
+
+
+def _next_whole(content: bytes, position: int, end_offset: Offset) -> int:
+    """Return the position of the next whole batch after a damaged one, or -1."""
+    view = memoryview(content)
+    if position + HEADER_BYTES <= len(view):  # Its length may be right. A search could find a batch within the value of a record.
+        after = position + parse_header(view, position).size_bytes
+        if after == len(view):
+            return -1
+        if after > position and _whole_at(view, after, end_offset) is not None:
+            return after
+    while (found := content.find(MAGIC, position + MAGIC_POSITION + 1)) >= 0:
+        position = found - MAGIC_POSITION
+        if _whole_at(view, position, end_offset) is not None:
+            return position
+    return -1

@@ -1,0 +1,96 @@
+"""Kafka Streams runs while its cluster is lost, again and again. Each input that the restores bring back must reach the output."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import random
+import shutil
+import subprocess
+import time
+from collections.abc import Iterator
+from itertools import count
+from pathlib import Path
+
+import pytest
+from confluent_kafka import Producer
+from matrix.programs import JVM
+
+from raftlog import Admin
+from raftlog.local.ports import free_ports
+from raftlog.local.restore import RestoreOptions, restore_cluster
+from raftlog.testing import Cluster
+from tests.restored import in_kit
+from tests.seeds import seeds
+from tests.waiting import PATIENT, WAIT_S, eventually
+
+CLASSPATH = os.environ.get("KAFKA_CLASSPATH", "")
+PROGRAM = Path(__file__).parents[1] / "clients" / "relay" / "Relay.java"
+LOSSES = int(os.environ.get("STREAMS_LOSSES", "20"))
+INTERVAL_S = 2
+SETTINGS = {**PATIENT, "archive.interval.ms": INTERVAL_S * 1000, "log.remote.storage.enable": "true"}
+
+pytestmark = [pytest.mark.soak, pytest.mark.skipif(not CLASSPATH, reason="KAFKA_CLASSPATH has no jars")]
+
+
+@contextlib.contextmanager
+def relaying(cluster: Cluster, classes: Path, guarantee: str) -> Iterator[None]:
+    """Run the program, and then kill it. It loses its local state."""
+    command = [*JVM, "-cp", os.pathsep.join((str(classes), CLASSPATH)), "Relay", cluster.bootstrap_servers, str(classes / "state"), guarantee]
+    with subprocess.Popen(command, stdout=subprocess.DEVNULL) as program:
+        try:
+            yield
+        finally:
+            program.kill()
+    shutil.rmtree(classes / "state", ignore_errors=True)
+
+
+def values_in(cluster: Cluster, topic: str) -> list[bytes]:
+    return [record.value for record in cluster.records(topic)]
+
+
+def lose(cluster: Cluster, archive: Path, numbers: Iterator[int], chance: random.Random) -> Path:
+    """Feed the program until the archive has moments of its work, and a little longer. Return the archive as it is at the loss."""
+    producer = Producer({"bootstrap.servers": cluster.bootstrap_servers, "log_level": 0})
+
+    def feed() -> None:
+        producer.produce("in", b"%d" % next(numbers))
+        producer.flush(WAIT_S)
+
+    with Admin(cluster.bootstrap_servers, timeout_s=WAIT_S) as admin:
+
+        def output_count() -> int:
+            return sum(each.end_offset for each in admin.describe_offsets("out").values())
+
+        before = output_count()
+        eventually(lambda: feed() or output_count() > before, "the program")
+    moments = set(archive.glob("raftlog/moments/*"))
+    eventually(lambda: feed() or len(set(archive.glob("raftlog/moments/*")) - moments) > 1, "two moments")
+    for _ in range(chance.randrange(INTERVAL_S * 50)):
+        feed()
+        time.sleep(0.02)
+    return archive.rename(archive.with_name(f"archive-{next(numbers)}"))
+
+
+@pytest.mark.timeout(1100)
+@pytest.mark.parametrize("guarantee", ["at_least_once", "exactly_once_v2"])
+@pytest.mark.parametrize("seed", seeds(1, short=0, long=0))
+def test_no_input_is_lost(tmp_path: Path, guarantee: str, seed: int) -> None:
+    chance, numbers, classes = random.Random(seed), count(), tmp_path / "classes"
+    subprocess.run(["javac", "-cp", CLASSPATH, "-d", classes, PROGRAM], check=True)
+    (archive := tmp_path / "archive").mkdir()
+    running = Cluster(1, {"archive.url": str(archive), **SETTINGS})
+    for loss in range(LOSSES):
+        with running as cluster:
+            for topic in ("in", "out") if loss == 0 else ():
+                cluster.create_topic(topic, partitions=2)
+            with relaying(cluster, classes, guarantee):
+                archive = lose(cluster, archive, numbers, chance)
+        directory, at = tmp_path / f"restored-{loss}", chance.choice((None, "latest"))
+        options = RestoreOptions(archive=str(archive), directory=directory, nodes=1, base_port=free_ports(3)[0], at=at, yes=True)
+        assert restore_cluster(options).findings.moment_ms
+        running = in_kit(directory)
+    with running as cluster, relaying(cluster, classes, guarantee):
+        inputs = set(values_in(cluster, "in"))
+        assert len(inputs) > LOSSES
+        eventually(lambda: inputs <= set(values_in(cluster, "out")), "the output of each input")

@@ -1,0 +1,111 @@
+"""A store without room, and the order that frees some. Under the virtual clock."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+from contextlib import contextmanager
+from unittest import mock
+
+import pytest
+
+from raftlog.doctor.checks.archive import check_archive
+from raftlog.errors import StoreFull
+from raftlog.protocol.archive_questions import FREE, FREE_MOMENTS, FREEABLE, FREED
+from raftlog.protocol.messages import ApiKey
+from raftlog.storage.archived_moments import list_moments
+from raftlog.testing.simulation.memory_store import StoreClient
+from tests.simulation.cluster.tiering.scenes import TOPIC, Scene, on_stage
+from tests.simulation.test_archive_advice import answer
+from tests.simulation.test_archive_figure import facts, until_archived
+from tests.simulation.test_archive_histories import BOTH_KINDS, SETTLED_S, backup_of, records_of
+
+
+@contextmanager
+def full(scene: Scene) -> Iterator[None]:
+    """Let the store refuse all writes until objects of the topic are deleted."""
+    keys = {key for key in scene.store.objects if TOPIC in key and key.endswith(".log")}
+    request = StoreClient._request
+
+    async def refusing(client: StoreClient, method: str, key: str, action: object) -> object:
+        if method in ("put", "create") and keys <= scene.store.objects.keys():
+            await asyncio.sleep(0.01)
+            raise StoreFull("the archive is full")
+        return await request(client, method, key, action)
+
+    with mock.patch.object(StoreClient, "_request", refusing):
+        yield
+    scene.cluster.failures[:] = [each for each in scene.cluster.failures if "is full" not in each]
+
+
+async def free(scene: Scene, order: str = FREE) -> tuple[str, ...]:
+    scene.tiering(1).requests.obey(order)
+    found = await answer(scene, FREED)
+    assert not found.error
+    return found.lines
+
+
+async def fill(scene: Scene, configs: dict[str, object]) -> None:
+    await scene.create(**configs)
+    for _ in range(2):
+        await scene.write(6)
+        await until_archived(scene)
+
+
+@BOTH_KINDS
+@pytest.mark.parametrize("is_restarted", [False, True])
+@on_stage(archive_history_ms=3_600_000)
+async def test_deleted_records_leave_a_full_store_on_request(scene: Scene, configs: dict[str, object], is_restarted: bool) -> None:
+    await fill(scene, configs)
+    with full(scene):
+        await scene.write(2)
+        await scene.delete_records(6)
+        if is_restarted:
+            await scene.cluster.stop(1)
+            await scene.start(1)
+        await asyncio.sleep(5 * SETTLED_S)
+        (cause,) = [each for each in check_archive(facts(scene)) if each.is_cause]
+        assert "is full" in cause.text and cause.fixes[0].command == "raftlog cluster archive --free"
+        objects = dict(scene.store.objects)
+        moments, deleted = (await answer(scene, FREEABLE)).lines
+        assert " moment" in moments and "records of events-0" in deleted
+        assert scene.store.objects == objects
+        assert await free(scene) == (moments, deleted)
+        await until_archived(scene)
+    await free(scene, FREE_MOMENTS)
+    assert len(await list_moments(scene.store.client())) == 1
+    backup = await backup_of(scene)
+    assert (records_of(backup), backup.losses) == (scene.written[6:], [])
+    assert await scene.read(6) == scene.written[6:]
+
+
+@BOTH_KINDS
+@pytest.mark.parametrize("is_noted", [False, True])
+@on_stage(archive_history_ms=3_600_000)
+async def test_a_deleted_topic_leaves_a_full_store_on_request(scene: Scene, configs: dict[str, object], is_noted: bool) -> None:
+    async def delete() -> None:
+        await scene.ask_anyone(ApiKey.DELETE_TOPICS, {"topics": [{"name": TOPIC}], "timeout": 5000})
+        await asyncio.sleep(SETTLED_S)
+
+    await fill(scene, configs)
+    scene.leader = lambda _partition=0: 1
+    if is_noted:
+        await delete()
+    with full(scene):
+        if not is_noted:
+            await delete()
+        _, deleted = await free(scene)
+        assert deleted.startswith(f"the deleted topic {TOPIC} (")
+        await until_archived(scene)
+    assert not [key for key in scene.store.objects if key.startswith((TOPIC, f"raftlog/copies/{TOPIC}"))]
+    assert (await backup_of(scene)).losses == []
+
+
+@BOTH_KINDS
+@on_stage(archive_history_ms=3_600_000)
+async def test_making_room_keeps_all_that_the_newest_moment_has(scene: Scene, configs: dict[str, object]) -> None:
+    await fill(scene, configs)
+    await free(scene)
+    backup = await backup_of(scene)
+    assert (records_of(backup), backup.losses) == (scene.written, [])
+    assert (await answer(scene, FREEABLE)).lines == ()

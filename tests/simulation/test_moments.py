@@ -1,0 +1,341 @@
+"""A restore returns to one moment, and the archive keeps what its moments need. Under the virtual clock."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+from unittest import mock
+
+import pytest
+
+from raftlog.broker.tiering.report import report
+from raftlog.client.errors import InvalidArgument
+from raftlog.core.metadata.features import MOMENTS_FEATURE
+from raftlog.core.tiering.copies import COPIES
+from raftlog.core.tiering.moment_steps import Question, Step
+from raftlog.core.tiering.moments import MOMENTS, MomentId
+from raftlog.core.tiering.state import DELETED
+from raftlog.errors import ErrorCode
+from raftlog.ids import GROUP_METADATA_TOPIC, TopicPartition
+from raftlog.protocol.acls import Operation
+from raftlog.protocol.messages import ApiKey
+from raftlog.restore.groups import MovedGroup
+from raftlog.restore.topics import Selection
+from raftlog.server.authorization.access import Access
+from raftlog.server.broker_role import BrokerRole
+from raftlog.slices import at_once
+from raftlog.storage.archived_moments import give_up_moments, list_moments
+from raftlog.testing.simulation.memory_store import StoreFault
+from tests.simulation.cluster.planting import around
+from tests.simulation.cluster.tiering.programs import COMPACTED, COPIED, TIERED, Program
+from tests.simulation.cluster.tiering.restored import restore
+from tests.simulation.cluster.tiering.scenes import BROKER_CONFIGS, TOPIC_CONFIGS, Scene, on_stage
+from tests.simulation.test_archived_copies import INTERVAL_S
+from tests.simulation.test_restore_plans import planned
+
+HOUR_MS = 3_600_000
+KINDS = pytest.mark.parametrize("configs", [TIERED, COPIED], ids=["tiered", "copied"])
+
+
+def values(*numbers: int) -> list[tuple[None, bytes]]:
+    return [(None, (b"%d" % number).ljust(400)) for number in numbers]
+
+
+async def numbers_in(scene: Scene, topic: str) -> list[int]:
+    return [int(record.value) for record in await Program(scene).read_all(topic)]
+
+
+def hold_uploads(scene: Scene, topic: str) -> None:
+    scene.store.set_fault(StoreFault.HANGS, only=lambda _, key: key.startswith((f"{topic}-", f"{COPIES}{topic}-")))
+
+
+async def with_work(scene: Scene, configs: dict[str, str]) -> Program:
+    """Return a program whose input is in the archive."""
+    program = Program(scene)
+    for topic in ("work", "done"):
+        await program.create(topic, configs)
+    for number in range(6):
+        await program.write("work", values(number))
+    await program.commit("stage", "work", 0)
+    await asyncio.sleep(2 * INTERVAL_S)
+    return program
+
+
+@KINDS
+@on_stage()
+async def test_input_is_neither_passed_nor_purged_while_its_output_is_not_archived(scene: Scene, configs: dict[str, str]) -> None:
+    program = await with_work(scene, configs)
+    hold_uploads(scene, "done")
+    for number in range(6):
+        await program.write("done", values(number))
+    await program.commit("stage", "work", 6)
+    await program.purge("work", 6)
+    await asyncio.sleep(10 * INTERVAL_S)
+    restored, findings = await restore(scene.store, Selection())
+    assert await numbers_in(restored, "work") == list(range(6))
+    assert await Program(restored).committed("stage", "work") == 0
+    assert findings.moved_groups == [MovedGroup("stage", "work", 0, 6, 0, "moment")]
+    assert "the next moment was held back, because done-0 is not uploaded yet" in findings.notices
+
+
+@on_stage()
+async def test_a_topic_stays_if_it_was_deleted_or_its_retention_lowered_after_the_moment(scene: Scene) -> None:
+    program = await with_work(scene, TIERED)
+    await program.create("slow", COPIED)
+    hold_uploads(scene, "slow")
+    await program.write("slow", values(0))
+    await program.delete("done")
+    await scene.configure(TOPIC_CONFIGS, "work", retention_bytes=1)
+    await asyncio.sleep(5 * INTERVAL_S)
+    assert 0 not in await numbers_in(scene, "work")
+    restored, findings = await restore(scene.store, Selection())
+    await asyncio.sleep(3 * INTERVAL_S)
+    assert await numbers_in(restored, "work") == list(range(6))
+    assert {each.topic for each in findings.partitions} == {"work", "done", "slow"}
+
+
+@on_stage()
+async def test_an_open_transaction_holds_the_moment_back_and_costs_other_topics_nothing(scene: Scene) -> None:
+    async def stay_open() -> bool:
+        await producer.write("done", 0, values(0))
+        await program.write("work", values(6))
+        await asyncio.sleep(3 * INTERVAL_S)
+        assert "done-0 has an open transaction" in at_once(report(scene.tiering(1))).moment_holder
+        for at, count in ((None, 7), ("latest", 6)):
+            restored, findings = await restore(scene.store, Selection(at=at))
+            assert await numbers_in(restored, "work") == list(range(count))
+            assert "the next moment was held back, because done-0 has an open transaction" in findings.notices
+            assert ("may be ahead of its output" in str(findings.notices)) is (at is None)
+        return True
+
+    program, producer = await with_work(scene, TIERED), scene.transactional("slow")
+    with mock.patch("tests.simulation.cluster.transactional.TIMEOUT_MS", 60_000):
+        assert await producer.transact(stay_open) == "ok"
+    await asyncio.sleep(INTERVAL_S)
+    assert at_once(report(scene.tiering(1))).moment_behind_ms == 0
+
+
+@on_stage(3)
+async def test_a_partition_without_a_leader_holds_the_moment_back_and_costs_other_topics_nothing(scene: Scene, tmp_path: Path) -> None:
+    await scene.create(3)
+    program = await with_work(scene, COPIED)
+    await scene.cluster.kill(3)
+    await program.write("work", values(6))
+    await asyncio.sleep(7 * INTERVAL_S)
+    _, findings = await planned(scene, tmp_path)
+    assert [each.end for each in findings.partitions if each.topic == "work"] == [7]
+    assert "the next moment was held back, because events-0 has no leader" in findings.notices
+
+
+@pytest.mark.long
+@on_stage(3, archive_history_ms=HOUR_MS, archive_interval_ms=500)
+async def test_each_moment_has_a_transaction_in_all_its_partitions_or_in_none(scene: Scene) -> None:
+    async def work() -> bool:
+        for topic in ("work", "done"):
+            await producer.write(topic, 0, [(None, b"%d" % number)])
+        return True
+
+    program, producer = Program(scene), scene.transactional("shop", is_old=True)
+    for topic in ("work", "done"):
+        await program.create(topic, COPIED)
+    for number in range(150):  # noqa: B007 - `work` reads it
+        await producer.transact(work)
+    moments = await list_moments(scene.store.client())
+    assert len(moments) > 6
+    for moment in moments[-6:]:
+        restored, _ = await restore(scene.store, Selection(at=moment.time_ms), read_only=True)
+        assert await numbers_in(restored, "work") == await numbers_in(restored, "done") != []
+        await restored.cluster.kill(1)
+
+
+@on_stage()
+async def test_records_after_the_cut_do_not_compact_those_of_the_moment(scene: Scene) -> None:
+    program = Program(scene)
+    await program.create("table", COMPACTED)
+    await asyncio.sleep(INTERVAL_S)
+    scene.store.set_fault(StoreFault.DOWN, only=lambda _, key: key.startswith(f"{COPIES}table-"))
+    await program.write("table", [(b"key", b"0".ljust(900))])
+    log = scene.cluster.nodes[1].logs.get(TopicPartition("table", 0))
+    await scene.until(lambda: log.compaction_limit == 1)
+    for number in (1, 2, 3):
+        await program.write("table", [(b"key", (b"%d" % number).ljust(900))])
+    await asyncio.sleep(INTERVAL_S)
+    before = await list_moments(scene.store.client())
+    scene.store.set_fault(None)
+    await scene.until(lambda: before[-1].key not in scene.store.objects)
+    restored, _ = await restore(scene.store, Selection(at="latest"))
+    assert await numbers_in(restored, "table") == [0]
+
+
+@KINDS
+@on_stage()
+async def test_a_program_that_purges_all_the_time_does_not_prevent_moments(scene: Scene, configs: dict[str, str]) -> None:
+    program = await with_work(scene, configs)
+    (first,) = await list_moments(scene.store.client())
+    scene.store.delay_s = 0.05
+    for offset in range(6, 200):
+        await program.write("work", values(offset))
+        await program.purge("work", offset)
+        await asyncio.sleep(0.05)
+    assert (await list_moments(scene.store.client()))[-1].number >= first.number + 4
+
+
+@on_stage(archive_history_ms=20_000)
+async def test_deleted_records_leave_the_archive_with_the_last_moment_that_has_them(scene: Scene) -> None:
+    def stored() -> list[str]:
+        return [key for key in scene.store.objects if "work-" in key and key.endswith(".log")]
+
+    program = await with_work(scene, TIERED)
+    await program.create("other-work", COPIED)
+    await program.write("other-work", values(0))
+    await asyncio.sleep(INTERVAL_S)
+    before_ms, keys = scene.cluster.clocks[1].wall_ms(), stored()
+    await program.purge("work", 6)
+    await program.purge("other-work", 1)
+    await asyncio.sleep(19)
+    assert stored() == keys
+    restored, _ = await restore(scene.store, Selection(at=before_ms), read_only=True)
+    assert (await numbers_in(restored, "work"), await numbers_in(restored, "other-work")) == (list(range(6)), [0])
+    await scene.until(lambda: not stored())
+    with pytest.raises(InvalidArgument, match="no moment before"):
+        await restore(scene.store, Selection(at=before_ms), read_only=True)
+
+
+@on_stage(archive_history_ms=HOUR_MS)
+async def test_moments_that_are_given_up_free_their_objects_without_a_write(scene: Scene) -> None:
+    program = await with_work(scene, TIERED)
+    await program.purge("work", 6)
+    await asyncio.sleep(INTERVAL_S)
+    scene.store.set_fault(StoreFault.DOWN, only=lambda method, _: method in ("put", "create"))
+    *old, newest = await list_moments(scene.store.client())
+    assert await give_up_moments(scene.store.client(), before_ms=newest.time_ms + HOUR_MS) == old
+    await scene.until(lambda: not any(key.startswith("work-") for key in scene.store.objects))
+
+
+@on_stage(3, archive_interval_ms=300_000)
+async def test_a_clean_stop_records_a_moment(scene: Scene, tmp_path: Path) -> None:
+    program = await with_work(scene, COPIED)
+    await asyncio.sleep(90)
+    await program.commit("stage", "work", 4)
+    await asyncio.gather(*map(scene.cluster.stop, (2, 3)))
+    restored, findings = await restore(scene.store, Selection(at="latest"))
+    assert (await Program(restored).committed("stage", "work"), findings.losses) == (4, [])
+
+
+@on_stage(2)
+async def test_moments_begin_when_all_brokers_record_them(scene: Scene, tmp_path: Path) -> None:
+    def earlier(right, role):
+        return {name: levels for name, levels in right(role).items() if name != MOMENTS_FEATURE}
+
+    await scene.create(1)
+    await scene.cluster.stop(2)
+    with around(BrokerRole, "_features", earlier):
+        await scene.start(2)
+    before = await list_moments(scene.store.client())
+    await scene.write(6)
+    await scene.until_uploaded()
+    await scene.delete_records(6)
+    await scene.until(lambda: not scene.segments())
+    _, findings = await planned(scene, tmp_path)
+    assert (findings.moment_ms, findings.losses, await list_moments(scene.store.client())) == (None, [], before)
+    assert "Groups may be ahead" in str(findings.notices)
+    await scene.cluster.stop(2)
+    await scene.start(2)
+    await asyncio.sleep(2 * INTERVAL_S)
+    assert (await planned(scene, tmp_path))[1].moment_ms
+
+
+@on_stage()
+async def test_an_idle_cluster_records_no_moment_and_sends_few_requests(scene: Scene) -> None:
+    """Before there were moments, this cluster sent 1,038 requests."""
+    await with_work(scene, TIERED)
+    await asyncio.sleep(20 * INTERVAL_S)
+    keys = [key for key in scene.store.objects if key.startswith(MOMENTS)]
+    scene.store.requests.clear()
+    await asyncio.sleep(20 * INTERVAL_S)
+    assert keys == [key for key in scene.store.objects if key.startswith(MOMENTS)]
+    assert scene.store.requests.total() <= 1038
+
+
+@on_stage()
+async def test_a_wrong_step_gets_an_error_and_a_pause_ends_by_itself(scene: Scene) -> None:
+    async def ask(name: str) -> int:
+        resource = {"resource_type": BROKER_CONFIGS, "resource_name": "1", "configuration_keys": [name]}
+        answer = await scene.ask(scene.cluster.bootstrap_ports()[0], ApiKey.DESCRIBE_CONFIGS, {"resources": [resource]}, version=4)
+        return answer.results[0].error_code
+
+    await asyncio.sleep(INTERVAL_S)
+    assert await ask("raftlog.moment.{") == ErrorCode.invalid_request
+    (moment,) = await list_moments(scene.store.client())
+    pause = scene.cluster.nodes[1].broker.transactions.commit_pause
+    assert not await ask(Question(Step.PAUSE, moment._replace(number=99)).encode()) and pause.is_on
+    await scene.until(lambda: not pause.is_on)
+
+
+@on_stage(authorizer_class_name="org.apache.kafka.metadata.authorizer.StandardAuthorizer", allow_everyone_if_no_acl_found="true")
+async def test_only_a_broker_may_pause_commits(scene: Scene) -> None:
+    def as_client(right, access, context, operation, *rest, **named):
+        is_step = context.api_key == ApiKey.DESCRIBE_CONFIGS and operation is Operation.CLUSTER_ACTION
+        return not is_step and right(access, context, operation, *rest, **named)
+
+    resource = {"resource_type": BROKER_CONFIGS, "resource_name": "1", "configuration_keys": [Question(Step.PAUSE, MomentId(1, 99, 0)).encode()]}
+    with around(Access, "allows", as_client):
+        answer = await scene.ask(scene.cluster.bootstrap_ports()[0], ApiKey.DESCRIBE_CONFIGS, {"resources": [resource]}, version=4)
+    assert answer.results[0].error_code == ErrorCode.cluster_authorization_failed
+
+
+@on_stage(archive_deleted_topics_retention_ms=0)
+async def test_a_deleted_topic_leaves_an_idle_archive_after_its_note_was_late(scene: Scene) -> None:
+    program = await with_work(scene, TIERED)
+    scene.store.set_fault(StoreFault.DOWN, only=lambda method, key: method == "put" and key.startswith(DELETED))
+    await program.delete("work")
+    await asyncio.sleep(2 * INTERVAL_S)
+    scene.store.set_fault(None)
+    await scene.until(lambda: not any(key.startswith("work-") for key in scene.store.objects))
+
+
+@pytest.mark.long
+@on_stage(archive_history_ms=HOUR_MS)
+async def test_any_one_missing_or_damaged_object_costs_only_what_it_held(scene: Scene) -> None:
+    program, written = Program(scene), {"tiered": list[int](), "copied": list[int](), "table": list[int]()}
+    for topic, configs in zip(written, (TIERED, COPIED, COMPACTED), strict=True):
+        await program.create(topic, configs)
+    await program.create("gone", COPIED)
+    for part in (range(0, 2), range(2, 4), range(4, 6)):
+        for topic, numbers in written.items():
+            for number in part:
+                await program.write(topic, [(b"%d" % number, (b"%d" % number).ljust(200))])
+            numbers += part
+        await program.commit("stage", "tiered", part.stop)
+        await asyncio.sleep(INTERVAL_S)
+    await program.delete("gone")
+    await asyncio.sleep(2 * INTERVAL_S)
+    await scene.cluster.kill(1)
+    objects = dict(scene.store.objects)
+    assert {key.split("/")[1] for key in objects if key.startswith("raftlog/")} == {"owners", "state", "deleted", "progress", "moments", "copies"}
+    for key in _some_of_each_kind(objects):
+        content = objects[key]
+        middle = len(content) * 3 // 4
+        for damaged in (None, content[:middle] + bytes([content[middle] ^ 1]) + content[middle + 1 :]):
+            scene.store.objects = objects | {key: damaged}
+            if damaged is None:
+                del scene.store.objects[key]
+            restored, findings = await restore(scene.store, Selection(verifies=True))
+            found = {topic: await numbers_in(restored, topic) for topic in written}
+            lost = [number for topic in written for number in written[topic] if number not in found[topic]]
+            held_count = 0 if not key.endswith(".log") or GROUP_METADATA_TOPIC in key else 2 if damaged is None else 1
+            assert len(lost) == held_count, (key, damaged is None, found)
+            assert findings.losses or not lost, key
+            assert await Program(restored).committed("stage", "tiered") >= 4, key
+            await restored.cluster.kill(1)
+
+
+def _some_of_each_kind(objects: dict[str, bytes]) -> list[str]:
+    """Return the last object of each folder and suffix, and also the first two of the topics."""
+    kinds: dict[tuple[str, str], list[str]] = {}
+    for key in sorted(objects):
+        folder, _, name = key.rpartition("/")
+        kinds.setdefault((folder, name.partition(".")[2]), []).append(key)
+    chosen = {keys[-1] for keys in kinds.values()}
+    chosen |= {key for (folder, _), keys in kinds.items() if "tiered-" in folder or "table-" in folder for key in keys[:2]}
+    return sorted(chosen)
