@@ -21,7 +21,7 @@ from raftlog.errors import ObjectDamaged, ObjectMissing
 from raftlog.ids import NO_LEADER_EPOCH, LeaderEpoch, Offset
 from raftlog.protocol.batches import EPOCH_END, BatchHeader, parse_header, patch
 from raftlog.restore.segments import Lineage
-from raftlog.restore.sources import Batch, Source, read_whole, salvage
+from raftlog.restore.sources import Batch, Source, WrongChecksum, read_whole, salvage, salvage_changed
 from raftlog.restore.transactions import abort_markers
 from raftlog.storage.markers import end_marker
 
@@ -102,6 +102,7 @@ class _Downloader:
         self._begun: list[tuple[int, Source]] = []
         self._source_count = 0
         self._failed: set[Source] = set()
+        self._changed: set[Source] = set()  # Those that have failed with a wrong checksum.
         self._has_spares = False
 
     async def run(self) -> Download:
@@ -147,6 +148,8 @@ class _Downloader:
                         self._write(batch for batch in batches if self._offset < batch.header.end_offset <= end_offset)
             except (ObjectMissing, ObjectDamaged) as error:
                 self._failed.add(source)
+                if isinstance(error, WrongChecksum):
+                    self._changed.add(source)
                 self._result.problems.append(str(error))
                 return
         self._result.used.append(source)
@@ -160,7 +163,8 @@ class _Downloader:
         except ObjectMissing:
             return
         is_after_damage, first_offset = False, self._offset
-        for batch in salvage(content, source.size_bytes):
+        batches = salvage_changed(content, source) if source in self._changed else salvage(content, source.size_bytes)
+        for batch in batches:
             if batch is None or not self._is_of_log(batch.header, source):
                 is_after_damage = True
             elif batch.header.end_offset <= self._offset:

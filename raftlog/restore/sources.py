@@ -37,6 +37,10 @@ class Batch(NamedTuple):
     content: memoryview
 
 
+class WrongChecksum(ObjectDamaged):
+    """The records of an object differ from what its manifest says."""
+
+
 async def read_whole(store: ObjectStore, key: str, size_bytes: int) -> AsyncIterator[list[Batch]]:
     """Yield all batches, several at a time. Raises ObjectMissing, and ObjectDamaged before it would yield a damaged one."""
     try:
@@ -48,7 +52,7 @@ async def read_whole(store: ObjectStore, key: str, size_bytes: int) -> AsyncIter
         end = min(start + READ_BYTES, size_bytes)
         content = memoryview(await store.get(key + LOG, start=start, end=end))
         if len(content) != end - start or not _matches(content, start, manifest):
-            raise ObjectDamaged(f"{key}{LOG} is damaged between its bytes {start} and {end - 1}")
+            raise WrongChecksum(f"{key}{LOG} is damaged between its bytes {start} and {end - 1}")
         try:
             batches, rest = _split(rest + content)
         except (CorruptMessage, UnsupportedForMessageFormat) as error:
@@ -75,6 +79,26 @@ def _split(content: bytes) -> tuple[list[Batch], bytes]:
         batches.append(Batch(header, view[position : position + header.size_bytes]))
         position += header.size_bytes
     return batches, content[position:]
+
+
+def salvage_changed(content: bytes, source: Source) -> Iterator[Batch | None]:
+    """Like `salvage`, for an object that is known to have a wrong byte.
+
+    If all batches have their checksums, that byte may be in an offset, which no checksum of a batch
+    covers. Then a batch counts only if it adjoins a neighbour, or the start or end of the object.
+    """
+    try:
+        batches, _ = _split(content)
+    except (CorruptMessage, UnsupportedForMessageFormat):
+        batches = []
+    if not batches or sum(len(batch.content) for batch in batches) != source.size_bytes:
+        yield from salvage(content, source.size_bytes)
+        return
+    ends_before = [source.start_offset, *(batch.header.end_offset for batch in batches[:-1])]
+    starts_after = [*(batch.header.base_offset for batch in batches[1:]), source.end_offset]
+    for batch, end_before, start_after in zip(batches, ends_before, starts_after, strict=True):
+        adjoins = batch.header.base_offset == end_before or batch.header.end_offset == start_after
+        yield batch if adjoins else None
 
 
 def salvage(content: bytes, size_bytes: int | None) -> Iterator[Batch | None]:

@@ -193,6 +193,24 @@ def test_a_transaction_that_reaches_into_a_hole_is_aborted(tmp_path: Path) -> No
     assert (downloaded(found), found.download.aborted_count) == ([0, 1, 2, 3], 1) and "the offsets 1 to 1" in found.losses[0]
 
 
+@pytest.mark.parametrize("offset", [10, 11, 12, 13])
+@pytest.mark.parametrize("wrong_offset", [0, 9, 10, 12, 14, 2**40])
+def test_a_batch_with_a_wrong_offset_is_named_as_lost(tmp_path: Path, offset: int, wrong_offset: int) -> None:
+    put(tmp_path, 0, 10)
+    path = put(tmp_path, 10, 14).with_suffix(LOG)
+    put(tmp_path, 14, 20)
+    content = bytearray(path.read_bytes())
+    position = (offset - 10) * len(content) // 4
+    content[position : position + 8] = wrong_offset.to_bytes(8)
+    path.write_bytes(content)
+    found = read(tmp_path, goal=at_moment(0, 20), verifies=True)
+    if wrong_offset == offset:
+        assert (found.losses, downloaded(found)) == ([], [])
+    else:
+        assert found.losses[0] == f"the archive lacks the offsets {offset} to {offset}"
+        assert downloaded(found) == [each for each in range(10, 20) if each != offset]
+
+
 def test_each_wrong_byte_costs_one_batch_at_most() -> None:
     batches = [numbered(bytes(encode_batch([Record(0, 0, None, b"\2" * 20)])), offset) for offset in range(3)]
     for position in range(len(batches[0]) * 3):
