@@ -18,7 +18,7 @@ from raftlog.testing.simulation.memory_store import StoreClient
 from tests.simulation.cluster.tiering.scenes import TOPIC, Scene, on_stage
 from tests.simulation.test_archive_advice import answer
 from tests.simulation.test_archive_figure import facts, until_archived
-from tests.simulation.test_archive_histories import BOTH_KINDS, SETTLED_S, backup_of, records_of
+from tests.simulation.test_archive_histories import BOTH_KINDS, PLAIN, SETTLED_S, backup_of, records_of
 
 
 @contextmanager
@@ -99,6 +99,24 @@ async def test_a_deleted_topic_leaves_a_full_store_on_request(scene: Scene, conf
         await until_archived(scene)
     assert not [key for key in scene.store.objects if key.startswith((TOPIC, f"raftlog/copies/{TOPIC}"))]
     assert (await backup_of(scene)).losses == []
+
+
+@pytest.mark.parametrize("kind", ["raftlog/moments/", ".head"])
+@on_stage(archive_history_ms=3_600_000)
+async def test_a_damaged_object_does_not_prevent_making_room(scene: Scene, kind: str) -> None:
+    await fill(scene, PLAIN)
+    await scene.write(6)
+    await until_archived(scene)
+    await scene.cluster.stop(1)
+    before = await list_moments(scene.store.client())
+    scene.store.objects[max(key for key in scene.store.objects if kind in key)] = b"damaged"
+    with full(scene):
+        await scene.start(1)
+        await asyncio.sleep(SETTLED_S)
+        await free(scene)
+        kept_count = 1 if kind == ".head" else 2
+        assert await list_moments(scene.store.client()) == before[-kept_count:] != before
+        assert records_of(await backup_of(scene)) == scene.written
 
 
 @BOTH_KINDS

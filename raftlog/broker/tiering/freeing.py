@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -27,7 +27,7 @@ from raftlog.broker.tiering.led import Led
 from raftlog.broker.tiering.removals import SEGMENTS_PER_STEP, Removals
 from raftlog.core.tiering import records
 from raftlog.core.tiering.copies import COPIES, HEAD, Listing, Stamp, copy_key, head_stamps
-from raftlog.core.tiering.moments import Cut, MomentId
+from raftlog.core.tiering.moments import Cut, Moment, MomentId
 from raftlog.core.tiering.objects import key_of, topic_of
 from raftlog.core.tiering.segments import RemoteName, RemoteSegment, SegmentState
 from raftlog.errors import ObjectDamaged, ObjectMissing, StoreError
@@ -80,7 +80,7 @@ class Freeing:
 
     async def free_moments(self) -> list[str]:
         """Give up only the moments before the newest one."""
-        items = _old_moments(await list_moments(self._archive.store))
+        items, _ = await self._old_moments()
         for item in items if self._archive.claim.is_keeper else ():
             await self._give_up(item)
         return []
@@ -92,23 +92,32 @@ class Freeing:
         archive = self._archive
         await self._require_own()
         await archive.topic.sync()
-        moments = await list_moments(archive.store)
+        old_moments, kept = await self._old_moments()
         items = []
         if archive.claim.is_keeper:
-            items += _old_moments(moments)
+            items += old_moments
             items += await self._deleted_topics()
-        cuts: Mapping[tuple[TopicId, int], Cut] = {}
-        if moments:
-            cuts = (await read_moment(archive.store, moments[-1])).cuts_by_partition()
+        cuts = {} if kept is None else kept.cuts_by_partition()
         listings = await list_copies(archive.store)
         for partition in list(self._replicas.hosted()):
             if (copy := self._copies.of(partition)) is not None:
                 led = copy.led
                 cut = cuts.get((led.name.topic_id, led.name.partition))
                 items += self._deleted_segments(led)
-                items += await self._old_pieces(led, listings.get(led.name, {}), cut)
+                # Without its head, nothing tells which pieces of a copy are needed. All stay.
+                with suppress(ObjectDamaged, ObjectMissing):
+                    items += await self._old_pieces(led, listings.get(led.name, {}), cut)
             await asyncio.sleep(0)
         return items
+
+    async def _old_moments(self) -> tuple[list[_Item], Moment | None]:
+        """Return what to give up, and the moment that stays: the newest one that can be read."""
+        moments = await list_moments(self._archive.store)
+        for place in reversed(range(len(moments))):
+            with suppress(ObjectDamaged):
+                kept = await read_moment(self._archive.store, moments[place])
+                return _giving_up(moments[:place]), kept
+        return [], None
 
     async def _deleted_topics(self) -> list[_Item]:
         """A topic that was deleted while the store was full has no note yet."""
@@ -218,8 +227,7 @@ def _is_sure(led: Led) -> bool:
     return led.is_sure
 
 
-def _old_moments(moments: Sequence[MomentId]) -> list[_Item]:
-    old = moments[:-1]
+def _giving_up(old: Sequence[MomentId]) -> list[_Item]:
     if not old:
         return []
     times = f"from {iso_time(old[0].time_ms)} to {iso_time(old[-1].time_ms)}"
