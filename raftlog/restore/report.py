@@ -82,6 +82,8 @@ def findings_of(
         notices.append(f"the archive does not tell the last start of {some}. Records that DeleteRecords had removed may come back")
     if survey.keeps_later:
         notices += _overdue(own, wait_ms_max=max(BEHIND_MS_MIN, 2 * survey.former.archive_interval_ms))
+    else:
+        notices += _left_out(own, takes_over=takes_over)
     if later := [each.name for each in own if each.moment_end is not None and each.moment_end < each.end_offset]:
         notices.append(
             f"records from after the moment are kept in {counted(len(later), 'partition')}, such as {later[0]}. State that a program keeps in a "
@@ -133,6 +135,23 @@ def findings_of(
         losses=survey.losses,
         notices=notices,
     )
+
+
+def _left_out(partitions: Sequence[RestoredPartition], *, takes_over: bool) -> Iterator[str]:
+    """Name the archived records from after the moment. The column `lost` counts them, too."""
+    counts = {
+        each.name: each.position.archived_end - each.end_offset
+        for each in partitions
+        if each.position is not None and each.position.archived_end > each.end_offset
+    }
+    if not counts:
+        return
+    largest = max(counts, key=counts.__getitem__)
+    some = f"{counted(sum(counts.values()), 'offset')} in {counted(len(counts), 'partition')}"
+    text = f"--at leaves out {some}, such as {largest}, which the archive has and `lost` includes"
+    if takes_over:
+        text += ". The new cluster gives them up. To keep them, do not start it, and restore without --at"
+    yield text
 
 
 def _overdue(partitions: Sequence[RestoredPartition], *, wait_ms_max: int) -> Iterator[str]:

@@ -18,6 +18,7 @@ from raftlog.core.tiering.state import DELETED
 from raftlog.errors import ErrorCode
 from raftlog.ids import GROUP_METADATA_TOPIC, TopicPartition
 from raftlog.protocol.acls import Operation
+from raftlog.protocol.archive_questions import NOW
 from raftlog.protocol.messages import ApiKey
 from raftlog.restore.groups import MovedGroup
 from raftlog.restore.topics import Selection
@@ -106,6 +107,7 @@ async def test_an_open_transaction_holds_the_moment_back_and_costs_other_topics_
             assert await numbers_in(restored, "work") == list(range(count))
             assert "the next moment was held back, because done-0 has an open transaction" in findings.notices
             assert ("may be ahead of its output" in str(findings.notices)) is (at is None)
+            assert ("--at leaves out 1 offset" in str(findings.notices)) is (at is not None)
         return True
 
     program, producer = await with_work(scene, TIERED), scene.transactional("slow")
@@ -255,6 +257,23 @@ async def test_an_idle_cluster_records_no_moment_and_sends_few_requests(scene: S
     await asyncio.sleep(20 * INTERVAL_S)
     assert keys == [key for key in scene.store.objects if key.startswith(MOMENTS)]
     assert scene.store.requests.total() <= 1038
+
+
+@pytest.mark.parametrize("is_missing", [True, False])
+@on_stage(archive_history_ms=HOUR_MS)
+async def test_an_idle_cluster_replaces_a_lost_moment(scene: Scene, tmp_path: Path, is_missing: bool) -> None:
+    program = await with_work(scene, COPIED)
+    await program.commit("stage", "work", 4)
+    await asyncio.sleep(2 * INTERVAL_S)
+    newest = (await list_moments(scene.store.client()))[-1]
+    if is_missing:
+        del scene.store.objects[newest.key]
+    else:
+        scene.store.objects[newest.key] = b"damaged"
+        scene.tiering(1).requests.obey(NOW)
+    await asyncio.sleep(2 * INTERVAL_S)
+    _, findings = await planned(scene, tmp_path)
+    assert (findings.moved_groups, findings.losses) == ([], [])
 
 
 @on_stage()

@@ -38,7 +38,7 @@ from raftlog.errors import ApiError, ObjectDamaged, ObjectMissing, RaftlogError,
 from raftlog.ids import NO_NODE, REMOTE_METADATA_TOPIC, NodeId, Offset, TopicId
 from raftlog.protocol.apis import ApiKey
 from raftlog.slices import in_slices
-from raftlog.storage.archived_moments import KEYS_PER_REQUEST, list_moments
+from raftlog.storage.archived_moments import KEYS_PER_REQUEST, list_moments, read_moment
 
 RECORDING: Final = "recording a moment in the archive"
 DUE_SHARE: Final = 0.65  # Of `archive.interval.ms`. It is a little less than records wait by themselves, so they are uploaded once.
@@ -62,6 +62,7 @@ class Recorder:
         self._listed_ms: int | None = None
         self._damaged: set[MomentId] = set()
         self._recorded: tuple[int, Offset] | None = None  # The generation and the metadata offset of this keeper's last moment.
+        self._recorded_id: MomentId | None = None  # The name of that moment.
         self._unchanged_ms = 0  # The last monotonic time at which that moment had the metadata.
         self._requested = asyncio.Event()
         self._begun_number = self._ended_number = self._succeeded_number = 0  # The last such looks.
@@ -145,6 +146,8 @@ class Recorder:
         is_requested = self._requested.is_set()
         self._requested.clear()
         await self._give_up_old()
+        if self._recorded is not None and await self._is_last_lost(reads=is_requested):
+            self._recorded = None
         waiting_ms = max(self.behind_ms(), await self._tell_brokers())
         is_first = self._recorded is None or self._recorded[0] != archive.claim.generation
         is_due = waiting_ms >= DUE_SHARE * archive.settings.archive_interval_ms
@@ -152,6 +155,17 @@ class Recorder:
             await self._record()
             await self._give_up_old()
             await self._tell_brokers()
+
+    async def _is_last_lost(self, *, reads: bool) -> bool:
+        """Return True if the store has lost this keeper's last moment. An idle cluster would never replace it."""
+        if self._recorded_id is None or self._recorded_id not in self._moments:
+            return True
+        try:
+            if reads:  # Otherwise an idle cluster would send more requests.
+                await read_moment(self._archive.store, self._recorded_id)
+        except (ObjectMissing, ObjectDamaged):
+            return True
+        return False
 
     # --- Old moments ---
 
@@ -215,6 +229,7 @@ class Recorder:
         await self._write(moment_id, link, image, cuts)
         self._moments = sorted([*self._moments, moment_id])
         self._recorded = (link.generation, image.offset)
+        self._recorded_id = moment_id
         self._unchanged_ms = begun_ms
 
     async def _cut(self, moment_id: MomentId) -> MetadataImage:
