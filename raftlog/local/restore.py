@@ -18,7 +18,7 @@ from typing import Final
 
 from raftlog.broker.tiering.claim import WAIT_PERIODS
 from raftlog.broker.tiering.renewals import PERIOD_MS_MAX
-from raftlog.client.errors import ClientError, file_error
+from raftlog.client.errors import ClientError, InvalidArgument, file_error
 from raftlog.client.progress import OnProgress, Progress
 from raftlog.config.loading import load
 from raftlog.config.node import Settings, key_of
@@ -42,7 +42,7 @@ from raftlog.restore.survey import Survey, Surveyor
 from raftlog.restore.topics import Selection, own_topic
 from raftlog.storage.archived_cluster import link_numbers, mend_links, read_last_whole_link, take_over
 from raftlog.storage.stores.opening import open_store
-from raftlog.text.display import counted, duration_text
+from raftlog.text.display import counted, duration_text, iso_time
 
 from .archive_options import ANY_NODE, URL, check_writable, settings_of_store, store_settings
 from .node_files import FOLDER, cluster_settings, found_cluster_id, read_properties
@@ -55,6 +55,7 @@ LOSSES_NAMED_MAX: Final = 3
 OF_ARCHIVE: Final = ("archive.", "log.remote.", "log.local.retention.")  # The settings that a cluster without an archive does not get.
 SILENCE_MS_MIN: Final = 5000  # A keeper with a short period may still be this late.
 LOOK_MS: Final = 1000  # Between two looks at the claim.
+FUTURE_MS_MAX: Final = 60_000  # A time for --at may come from a clock that is this far ahead.
 TAKEN: Final = f"The archive may be taken over already, so repeat the restore. To give it back to its former cluster instead, {RUN_TAKE} there"
 
 
@@ -134,6 +135,7 @@ class _Restorer:
     def run(self, of_store: Mapping[str, str]) -> Restore:
         options, store = self._options, self._store
         owner = self._read_owner(of_store[URL])
+        self._refuse_future()
         state = self._run(choose_basis(store, options.at)).state
         access = self._access(state)
         pairs = _former_settings(state) | ({} if access is None else access.settings(state)) | dict(options.settings) | dict(of_store)
@@ -178,6 +180,15 @@ class _Restorer:
         if self._run(link_numbers(self._store))[:1] != [0]:
             self._link_losses.append(f"{link_key(0)} is missing, as if {url} had only what was written while its drive was not mounted")
         return owner
+
+    def _refuse_future(self) -> None:
+        """After midnight, `--at 23:50` means yesterday. The newest moment would have the mistake."""
+        at = self._options.at
+        if not isinstance(at, int) or at <= self._environment.clock.wall_ms() + FUTURE_MS_MAX:
+            return
+        listed = self._run(restorable_moments(self._store))
+        if all(each.time_ms < at for each in listed):  # Otherwise the clocks differ.
+            raise InvalidArgument(f"--at {iso_time(at)} is in the future. Give a date, a line of --list, or `latest`")
 
     def _archive_notices(self, survey: Survey) -> list[str]:
         """Say whether the new cluster depends on the archive."""

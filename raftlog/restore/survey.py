@@ -11,6 +11,7 @@ from typing import Any, Final, TypeVar
 
 from raftlog.broker.tiering.cuts import OF_GROUPS
 from raftlog.broker.tiering.led import is_excluded
+from raftlog.client.errors import InvalidArgument
 from raftlog.client.progress import OnProgress, Progress
 from raftlog.config.node import KEYS, Settings
 from raftlog.config.topic import TopicConfig
@@ -125,12 +126,19 @@ class Surveyor:
         # Each of these names only objects that were written before it, so the listing comes last.
         reports = await read_reports(store, notice=notices.append)
         basis = await choose_basis(store, at, reports)
-        deleted = await read_deleted(store, notice=notices.append)
+        damaged_notes: list[str] = []
+        deleted = await read_deleted(store, notice=damaged_notes.append)
+        notices += damaged_notes
         takes = await read_takes(store, notice=basis.losses.append)
         listings = await self._list()
         state = basis.state
         former = self._former_settings(state)
-        chosen = await self._choose_topics(basis, deleted, takes, listings, former)
+        try:
+            chosen = await self._choose_topics(basis, deleted, takes, listings, former)
+        except InvalidArgument as error:
+            if damaged_notes and self._selection.deleted:
+                raise InvalidArgument(f"{error}; {damaged_notes[0]}") from None
+            raise
         names = [RemoteName(topic.name, topic.topic_id, index) for topic in chosen.topics.values() for index in range(len(topic.factors))]
         await for_each(
             reader.unread(names),

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from raftlog.broker.tiering import snapshots, unexpected
 from raftlog.broker.tiering.report import report
+from raftlog.client.errors import InvalidArgument
 from raftlog.core.tiering import state
 from raftlog.core.tiering.catalog import Catalog
 from raftlog.core.tiering.copies import COPIES, HEAD, Head
@@ -77,6 +78,8 @@ async def test_a_restore_names_each_object_that_is_huge_nested_or_out_of_range(s
         assert f"{key} in the archive can't be read" in await said(key, seal(zlib.compress(struct.pack(">I", len(NESTED)) + NESTED), version=1))
         with mock.patch.object(state, "ITEM_BYTES_MAX", 2**18):
             assert "its content is too large" in await said(key, seal(zlib.compress(b"\xff" * 2**19), version=1))
+    with mock.patch.dict(objects, {note: b""}), pytest.raises(InvalidArgument, match=f"{note} in the archive is damaged"):
+        await surveyed(scene, tmp_path, "gone")
     assert head in await said(head, replace(unpack(head, objects[head], Head, version=1), end_offset=10**19).encode())
     old = unpack(progress, objects[progress], Progress, version=1)
     assert progress in await said(progress, pack(replace(old, entries=[replace(each, start_offset=10**19) for each in old.entries]), version=1))

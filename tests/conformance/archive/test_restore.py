@@ -397,6 +397,7 @@ def test_a_topic_that_is_newer_than_the_metadata_comes_back(archive: Path, tmp_p
         (["--host", "0.0.0.0"], 2, "add --secure"),
         (["--at", "-2h"], 2, "needs --read-only or --download"),
         (["--at", "soon", "--read-only"], 2, "--at: "),
+        (["--at", "2999-01-01", "--read-only"], 2, "is in the future"),
         (["--at", "2001-01-01", "--read-only"], 2, "no moment before 200"),
         (["--voters", "north"], 2, "is not ID@HOST:PORT"),
         (["--security", "nowhere"], 1, "ca.pem"),
