@@ -35,7 +35,10 @@ KEYS_PER_SLICE: Final = 500
 DELETES_AT_ONCE: Final = 10  # If the server takes one key per request.
 
 _NO_ROOM: Final = re.compile("QuotaExceeded|StorageFull|InsufficientStorage")  # In an error's code.
+# Some servers answer with a general code. A limit of requests or downloads does not match.
+_NO_ROOM_MESSAGE: Final = re.compile("<Message>[^<]*(storage cap|(bucket|size|space) quota)[^<]*(exceeded|reached)", re.IGNORECASE)
 _INSUFFICIENT_STORAGE: Final = 507
+_BAD_REQUESTS: Final = (400, 405)
 _BUCKET_IN_HOST: Final = "it needs the bucket in the host name: set archive.s3.bucket.in.host=true"
 _HINTS: Final[dict[int | str, str]] = {  # By the error's code, or else by its status.
     "InvalidObjectState": "the object is in a cold storage class: copy it to the standard class, and let no lifecycle rule move objects",
@@ -126,7 +129,7 @@ class S3Store:
             return ObjectMissing(f"{where} is missing")
         answer = " ".join(found[1] for found in (status, code) if found)
         name = code[1] if code else ""
-        if number == _INSUFFICIENT_STORAGE or _NO_ROOM.search(name):
+        if number == _INSUFFICIENT_STORAGE or _NO_ROOM.search(name) or _NO_ROOM_MESSAGE.search(text):
             return StoreFull(f"the archive {self._bucket} is full: the server answered {answer}")
         hint = _HINTS.get(name) or _HINTS.get(number)
         error = _Answered(f"{where}: the server answered {answer}" + (f"; {hint}" if hint else "") + ("" if code else _proxy_hint(self._endpoint)))
@@ -263,7 +266,8 @@ class S3Store:
             try:
                 return await self._ask(keys[0], obstore.delete_async(self._client, keys))
             except _Answered as error:
-                if not error.is_unimplemented:
+                # Servers without DeleteObjects have no common code: Google's is InvalidArgument.
+                if not error.is_unimplemented and error.status not in _BAD_REQUESTS:
                     raise
             self._single_deleter = _client(self._bucket, self._access, silence_s_max=SILENCE_S_MAX, disable_bulk_delete=True)
         for start in range(0, len(keys), DELETES_AT_ONCE):

@@ -46,7 +46,8 @@ class Handler(BaseHTTPRequestHandler):
 
     def answer(self) -> None:
         status, text = self.result()
-        body = (text if status == 200 else f"<Error><Code>{text}</Code></Error>").encode()
+        code, _, message = text.partition(": ")
+        body = (text if status == 200 else f"<Error><Code>{code}</Code><Message>{message}</Message></Error>").encode()
         self.send_response(status)
         for name, value in {"Content-Length": len(body), "ETag": '"1"', "Last-Modified": self.date_time_string()}.items():
             self.send_header(name, str(value))
@@ -116,6 +117,14 @@ def test_keys_are_deleted_one_by_one_if_the_server_needs_that(server: Any, store
     assert [method for method, _ in server.requests] == ["POST", *["DELETE"] * 14]
 
 
+@pytest.mark.parametrize("answer", [(400, "InvalidArgument"), (400, "InvalidRequest"), (405, "MethodNotAllowed")])
+def test_any_refusal_of_the_bulk_request_leads_to_single_deletions(server: Any, store: ObjectStore, answer: tuple[int, str]) -> None:
+    server.objects["shop/a"] = b"x"
+    server.refuses = lambda method, _: answer if method == "POST" else None
+    asyncio.run(store.delete(["a"]))
+    assert not server.objects
+
+
 @pytest.mark.parametrize("code", ["InvalidRequest", "MissingContentMD5"])
 def test_checksums_are_sent_once_the_server_needs_them(server: Any, store: ObjectStore, code: str) -> None:
     async def parts() -> AsyncIterator[bytes]:
@@ -158,6 +167,22 @@ def test_a_full_bucket_is_no_outage(server: Any, store: ObjectStore, answer: tup
     server.refuses = lambda *_: answer
     with pytest.raises(StoreFull, match="s3://bucket/shop is full"):
         asyncio.run(store.put("a", b"1"))
+
+
+@pytest.mark.parametrize(
+    ("answer", "is_full"),
+    [
+        ((400, "InvalidRequest: Bucket quota exceeded"), True),
+        ((403, "AccessDenied: Cannot upload files, storage cap exceeded"), True),
+        ((403, "AccessDenied: Bucket size quota is reached"), True),
+        ((403, "AccessDenied: Transaction cap exceeded"), False),
+    ],
+)
+def test_a_quota_may_be_named_only_in_the_message(server: Any, store: ObjectStore, answer: tuple[int, str], is_full: bool) -> None:
+    server.refuses = lambda *_: answer
+    with pytest.raises(StoreError) as raised:
+        asyncio.run(store.put("a", b"1"))
+    assert isinstance(raised.value, StoreFull) is is_full
 
 
 def test_the_bucket_can_be_named_in_the_host(server: Any, store: ObjectStore, monkeypatch: pytest.MonkeyPatch) -> None:
