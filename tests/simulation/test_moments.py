@@ -201,6 +201,22 @@ async def test_deleted_records_leave_the_archive_with_the_last_moment_that_has_t
         await restore(scene.store, Selection(at=before_ms), read_only=True)
 
 
+@on_stage(archive_history_ms=10_000)
+async def test_a_moment_from_a_clock_that_was_ahead_is_given_up_in_its_turn(scene: Scene) -> None:
+    program = await with_work(scene, COPIED)
+    clock = scene.cluster.clocks[1]
+    clock.skew_ms = 720 * HOUR_MS
+    await program.write("work", values(6))
+    await asyncio.sleep(2 * INTERVAL_S)
+    clock.skew_ms = 0
+    wrong = (await list_moments(scene.store.client()))[-1]
+    assert wrong.time_ms > clock.wall_ms()
+    await program.write("work", values(7))
+    await asyncio.sleep(2 * INTERVAL_S)
+    assert wrong.key in scene.store.objects
+    await scene.until(lambda: wrong.key not in scene.store.objects)
+
+
 @on_stage(archive_history_ms=HOUR_MS)
 async def test_moments_that_are_given_up_free_their_objects_without_a_write(scene: Scene) -> None:
     program = await with_work(scene, TIERED)

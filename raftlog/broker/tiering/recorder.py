@@ -161,7 +161,8 @@ class Recorder:
             self._moments = await list_moments(archive.store)
             self._listed_ms = clock.monotonic_ms()
         history_ms = archive.settings.archive_history_ms
-        old = moments_before(self._moments, clock.trusted_wall_ms() - history_ms) if history_ms else self._moments[:-1]
+        before_ms = clock.trusted_wall_ms() - history_ms
+        old = moments_before(self._moments, before_ms, now_ms=clock.wall_ms()) if history_ms else self._moments[:-1]
         if old := old[:KEYS_PER_REQUEST]:
             await archive.claim.confirm()
             await archive.store.delete([moment_id.key for moment_id in old])

@@ -91,9 +91,15 @@ def has_moments(image: MetadataImage) -> bool:
     return bool(brokers) and all(MOMENTS_FEATURE in broker.features for broker in brokers)
 
 
-def moments_before(moments: Sequence[MomentId], time_ms: int) -> list[MomentId]:
-    """Return the oldest moments, as far as no restore to `time_ms` or a later time needs them. That is never the newest one."""
+def moments_before(moments: Sequence[MomentId], time_ms: int, *, now_ms: int | None = None) -> list[MomentId]:
+    """Return the oldest moments, as far as no restore to `time_ms` or a later time needs them. That is never the newest one.
+
+    A moment with a time after `now_ms` was recorded by a wrong clock. It goes when a later one is old enough.
+    """
     count = 0
-    while count + 1 < len(moments) and moments[count + 1].time_ms <= time_ms:
-        count += 1
+    for place, moment in enumerate(moments[1:], 1):
+        if moment.time_ms <= time_ms:
+            count = place
+        elif now_ms is None or moment.time_ms <= now_ms:
+            break
     return list(moments[:count])
