@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import random
+import struct
+import zlib
 from collections.abc import Awaitable, Callable
 
 import pytest
@@ -54,6 +56,42 @@ async def require_whole(cluster: Cluster, name: TopicPartition) -> None:
         assert not view.closed
         assert view.table == right.table
         assert name == COMPACTED or view.records == right.records
+
+
+def old_messages(offsets: range) -> bytes:
+    """Return messages of the format v1, without keys."""
+    body = struct.pack(">bbqii", 1, 0, 1_500_000_000_000, -1, 60) + bytes(60)
+    return b"".join(struct.pack(">qiI", offset, len(body) + 4, zlib.crc32(body)) + body for offset in offsets)
+
+
+def test_a_scrub_does_not_replace_messages_of_an_old_format() -> None:
+    async def scenario(cluster: Cluster) -> None:
+        log, disk = cluster.log(1, PLAIN), cluster.disks[1]
+        segment = log.segments.from_offset(0)[1]
+        content = old_messages(log.offsets_of(segment))
+        await cluster.stop_all()
+        disk.replace(segment.path(), content)
+        await cluster.start_all()
+        (found,) = (await cluster.scrub(1)).damage
+        assert "has the message format v0 or v1" in found.reason
+        await asyncio.sleep(60)
+        assert disk.read(segment.path()) == content
+
+    with_cluster(scenario, nodes=1)
+
+
+def test_a_start_does_not_replace_messages_of_an_old_format() -> None:
+    async def scenario(cluster: Cluster) -> None:
+        log, disk = cluster.log(1, PLAIN), cluster.disks[1]
+        segment = log.segments.active
+        content = old_messages(log.offsets_of(segment))
+        await cluster.stop_all()
+        disk.replace(segment.path(), content)
+        cluster.start(1)
+        await until(lambda: any("has the message format v0 or v1" in event for _, event in cluster.events))
+        assert disk.read(segment.path()) == content
+
+    with_cluster(scenario, nodes=1)
 
 
 def test_a_damaged_leader_hands_over_and_keeps_the_damaged_file() -> None:

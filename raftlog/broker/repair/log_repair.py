@@ -85,6 +85,9 @@ class LogRepair:
             log.damage.doubt(offsets, found.problem or "")
             log.damage.replace(offsets, ())
             return
+        if found.is_old_format and not self.accepts_loss:
+            log.damage.confirm(offsets, found.reason)
+            raise RepairPostponed(f"{segment.path()} is left as it is")
         missing = found.missing
         if found.problem is not None:
             log.damage.confirm(offsets, found.problem)

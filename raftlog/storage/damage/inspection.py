@@ -11,6 +11,7 @@ from raftlog.core.log.placeholders import is_missing
 from raftlog.errors import CorruptMessage, UnsupportedForMessageFormat
 from raftlog.ids import NO_LEADER_EPOCH, NO_TIMESTAMP, LeaderEpoch, Offset, ProducerId
 from raftlog.protocol.batches import HEADER_BYTES, TRANSACTIONAL, BatchHeader, size_at, verify
+from raftlog.storage.damage.old_formats import OLD_FORMAT_REASON, has_old_format
 from raftlog.storage.damage.segment_reader import SegmentReader
 from raftlog.storage.indexes import RELATIVE_OFFSET_MAX, AbortedIndex, OffsetIndex, TimeIndex
 from raftlog.storage.markers import end_marker
@@ -57,6 +58,7 @@ class Inspection:
     has_gaps: bool = False
     ends_early: bool = False  # There is a gap between the last batch and the next segment.
     is_unreadable: bool = False  # The problem is a read error.
+    is_old_format: bool = False  # The problem is no damage, and the segment must stay as it is.
     is_layout_wrong: bool = False  # The problem is that the gaps differ from their checksum.
     are_indexes_wrong: bool = False
     is_aborted_wrong: bool = False
@@ -85,6 +87,9 @@ async def inspect(reader: SegmentReader, expected: ExpectedSegment, indexes: Seg
     except (CorruptMessage, UnsupportedForMessageFormat) as error:
         walk.result.is_unreadable = reader.read_error is not None
         walk.result.problem = reader.read_error or f"at byte {walk.position}, {error}"
+        if walk.position == 0 and not walk.result.is_unreadable and await has_old_format(reader):
+            walk.result.is_old_format = True
+            walk.result.problem = OLD_FORMAT_REASON
     return walk.result
 
 

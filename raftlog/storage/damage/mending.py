@@ -9,8 +9,10 @@ from dataclasses import dataclass
 from raftlog.core.log.epochs import EpochCache
 from raftlog.core.log.placeholders import Placeholder
 from raftlog.environment import Clock
+from raftlog.errors import StorageError
 from raftlog.ids import Offset
 from raftlog.storage.damage.inspection import ExpectedSegment
+from raftlog.storage.damage.old_formats import OLD_FORMAT_REASON, has_old_format
 from raftlog.storage.damage.ranges import OFFSET_MAX, DamagedRange, LogDamage
 from raftlog.storage.damage.rewriting import SegmentWriter
 from raftlog.storage.damage.salvage import Salvaged, batch_at, salvage
@@ -76,6 +78,9 @@ class Mender:
 
         The new segment ends before damage at or after `torn_offset`, which a crash explains.
         """
+        with closing(SegmentReader.open(self.directory.files, segment.path())) as reader:
+            if await has_old_format(reader):
+                raise StorageError(f"{segment.path()} can't be opened: {OLD_FORMAT_REASON}")
         logger.error("%s is damaged: %s", segment.path(), problem)
         end_offset = expected.end_offset if expected.is_end_known else OFFSET_MAX
         self.damage.add(DamagedRange(start_offset=segment.base_offset, end_offset=end_offset, reason=problem, is_confirmed=True))
