@@ -14,6 +14,7 @@ from typing import Any
 import cramjam
 import fastavro
 import pandas
+import polars
 import pyarrow as pa
 import pytest
 
@@ -65,6 +66,13 @@ def test_an_avro_file_is_sent_as_json_or_with_its_schema(topic_with: TopicWith, 
     run("produce", topic, "--file", path)
     assert [fastavro.schemaless_reader(io.BytesIO((each.value or b"")[5:]), SCHEMA, None) for each in admin.consume(topic)] == ORDERS * 2
     assert "needs a Parquet, Arrow or Avro file" in run("produce", topic, "--schema", "derive", status=2)[1]
+
+
+def test_an_avro_file_of_polars_needs_no_name(topic_with: TopicWith, tmp_path: Path) -> None:
+    rows = [{"id": 1, "tags": ["a"]}, {"id": None, "tags": []}]
+    polars.DataFrame(rows).write_avro(path := tmp_path / "a.avro", name="")
+    run("produce", topic := topic_with(), "--file", path, "--schema", "derive")
+    assert fields_of(read(topic)).to_pylist() == rows
 
 
 @pytest.mark.parametrize("new", [pa.ipc.new_file, pa.ipc.new_stream])

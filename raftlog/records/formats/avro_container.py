@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import bz2
+import json
 import lzma
 import zlib
 from collections.abc import Iterator
@@ -27,6 +28,18 @@ STREAMS: Final[dict[str, Any]] = {
     "xz": lzma.LZMADecompressor,
 }
 CODECS: Final = ("null", "snappy", "zstandard", *STREAMS)
+NAME_DEFAULT: Final = "Row"
+
+
+def _with_name(schema_text: str) -> str:
+    """Give a name to the record of a file from Polars, which leaves it empty."""
+    try:
+        schema = json.loads(schema_text)
+    except ValueError:  # Avro's own parser allows comments, and explains other mistakes.
+        return schema_text
+    if isinstance(schema, dict) and schema.get("name") == "":
+        return json.dumps(schema | {"name": NAME_DEFAULT})
+    return schema_text
 
 
 class Container:
@@ -42,7 +55,7 @@ class Container:
             raise ValueError(f"its compression {self._codec!r} is not one of {', '.join(CODECS)}")
         if b"avro.schema" not in metadata:
             raise ValueError("it has no schema")
-        self.schema_text = metadata[b"avro.schema"].decode()
+        self.schema_text = _with_name(metadata[b"avro.schema"].decode())
         self.schema = Avro(self.schema_text, {})
 
     def values(self) -> Iterator[Any]:
