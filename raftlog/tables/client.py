@@ -119,20 +119,29 @@ class TableClient(RecordAdmin):
             elif has_schemas:
                 raise HiddenRegistry(hidden.code, f"{name}: its values seem to have a schema, but {hidden}") from None
             return None
-        return found if found is not None and found.has_schema(name) else None
+        if found is None or found.has_schema(name):
+            return found
+        values = Survey(name, "value", lambda: found)
+        self._sample(name, values)
+        if values.has_schemas:
+            problem = f"its values have schemas of other subjects than {name}-value"
+            warn(f"{name}: the rows are sent without a schema, though {problem}; name the schema for them")
+        return None
 
     def _seems_to_have_schemas(self, name: str) -> bool | None:
         """Return None if the topic has no values that the user may read. A survey asks for the registry only if a value names a schema."""
         asked: list[bool] = []
-        count = 0
         values = Survey(name, "value", lambda: asked.append(True))
+        self._sample(name, values)
+        return None if values.is_empty else bool(asked)
+
+    def _sample(self, name: str, values: Survey) -> None:
+        """Add a few records to a survey, if the topic exists and the user may read it."""
         with suppress(NotAuthorized, NotFound):
             topic = self.find(name)
             with as_client_errors(), closing(Scanner(self.session(), topic, Events())) as scanner:
                 for raw in sample_of(scanner, topic.offsets, WRITE_SAMPLE):
                     values.add(raw)
-                    count += len(raw) - raw["value"].null_count
-        return bool(asked) if count else None
 
     def surveys(self, topic: Topic, find_registry: Callable[[], SchemaRegistry | None], *, is_named: bool) -> tuple[Survey, Survey]:
         """Return empty surveys of the keys and the values. `is_named` means that the user has named a registry."""

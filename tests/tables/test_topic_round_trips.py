@@ -255,3 +255,12 @@ def test_no_socket_is_left_to_the_garbage_collector(topic_with: TopicWith) -> No
         read(topic)
         gc.collect()
     assert [str(each.message) for each in caught] == []
+
+
+def test_schemas_of_other_subjects_are_not_dropped_silently(topic_with: Callable[..., str], admin: Admin, tmp_path: Path) -> None:
+    schema = tmp_path / "order.avsc"
+    schema.write_text(json.dumps({"type": "record", "name": "Order", "fields": [{"name": "id", "type": "int"}]}))
+    admin.produce(other := topic_with(), ['{"id": 1}'], registry="local", schema=schema)
+    topic = topic_with(*(record.value for record in admin.consume(other)))
+    with pytest.warns(RuntimeWarning, match=f"sent without a schema, .* other subjects than {topic}-value"):
+        write(topic, read(topic))
