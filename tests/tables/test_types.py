@@ -128,7 +128,7 @@ def test_declared_columns_take_other_forms(topic_with: TopicWith) -> None:
         "rare": [None, None],
     }
     assert table["_key"].to_pylist() == [12, None]
-    with pytest.warns(RuntimeWarning, match=r"another unit; types='ms=timestamp\(ms\)' would"):
+    with pytest.warns(RuntimeWarning, match=r"declare long, or it has another unit; types='ms=timestamp\(ms\)' would"):
         read(topic_with(*objects("ms", NOON_MS)), types="ms=timestamp")
     with pytest.warns(RuntimeWarning, match="a type is declared for prize, which the sample does not have; it has price"):
         read(topic_with('{"price": 1}'), types="prize=double")

@@ -169,7 +169,7 @@ def _timestamp_or_count_of(kind: Type, value: Any) -> int:
     except Mismatch:
         return _timestamp_of(kind, value)
     if count and abs(count) // PER_SECOND[kind.unit] not in USUAL_SECONDS:
-        raise Mismatch(f"{count} is not of type {kind}: it seems to have another unit")
+        raise Mismatch(f"{count} is not of type {kind}: it is an unusual time, for which you can declare long, or it has another unit")
     return count
 
 
