@@ -14,7 +14,7 @@ import pyarrow.compute as pc
 
 from raftlog.records.codec import Part, SchemaId, Unconvertible
 from raftlog.records.conversion import subject_of
-from raftlog.records.declared_types import text_of_place
+from raftlog.records.declared_types import Place, text_of_place
 from raftlog.records.formats.problems import BeyondLimit, Mismatch
 from raftlog.records.formats.values import parsed
 from raftlog.records.registry_access import HiddenRegistry
@@ -22,9 +22,10 @@ from raftlog.records.registry_access import HiddenRegistry
 from .cursor import as_text
 from .declared import Declared
 from .decoding import Decoder
+from .formats.connect_decimals import places_of_decimals
 from .formats.evolution import Renaming, evolved_type, renamings_between, with_plain_json
 from .formats.inference import Guess
-from .formats.misfits import declaration_of
+from .formats.misfits import ROOMY_DECIMAL, declaration_of
 from .formats.places import simple_types, type_at, with_type_at
 from .formats.times import TIME, Times
 from .formats.types import JSON, MIXED, NO_FIELDS, UNKNOWN, VALUE, Type, common_type, finished
@@ -209,6 +210,8 @@ class Survey:
         # Most fields that are nearly always null have text, and JSON would put it in quotes.
         kind = pa.struct({field.name: finished(field.type, unknown=pa.string()) for field in self._declared.over(found)})
         kind = self._with_mixed_resolved(kind, option, warn, is_for_sql=is_for_sql)
+        if is_for_sql and option is not None:
+            self._warn_of_decimals(kind, option, warn)
         return decoder(kind, is_whole=False, has_fields=has_fields)
 
     def _warn_of_misspelt(self, found: Type, warn: Callable[[str], None]) -> None:
@@ -218,6 +221,17 @@ class Survey:
         for name in sorted(declared.difference(found.names)):
             for similar in get_close_matches(name.lower(), others, 1, 0.75):
                 warn(f"{self._topic}: a type is declared for {name}, which the sample does not have; it has {others[similar]}")
+
+    def _warn_of_decimals(self, kind: Type, option: Callable[[str], str], warn: Callable[[str], None]) -> None:
+        """SQL would compare the bytes of these decimals without an error."""
+        places: set[Place] = set()
+        for schema_id in self._schemas:
+            with suppress(Mismatch):  # A Protobuf schema has no message.
+                places.update(places_of_decimals(self._origin.shape(schema_id)))
+        for place in sorted(places - self._declared.places, key=text_of_place):
+            if place and type_at(kind, place) != UNKNOWN:
+                problem = f"{text_of_place(place)} is a decimal of Kafka Connect, and is compared as bytes"
+                warn(f"{self._topic}: {problem}; {option(declaration_of(place, ROOMY_DECIMAL))} makes it a number")
 
     def _with_mixed_resolved(self, kind: Type, option: Callable[[str], str] | None, warn: Callable[[str], None], *, is_for_sql: bool) -> Type:
         """SQL gets text where there are also other values. `read` must keep their types, so that `write` can restore them."""

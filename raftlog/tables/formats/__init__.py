@@ -8,6 +8,7 @@ evolution.py      the names, defaults and types that later versions give to earl
 misfits.py        why a value does not fit, and which type would hold it
 avro.py           Avro; avro_columns.py is its fast path
 protobuf.py       Protobuf; times.py chooses the type of each Timestamp
+connect_decimals.py  the decimals that Kafka Connect stores as a struct or as bytes
 json_schema.py    the types of a JSON Schema
 json_values.py    JSON in a column of a given type, with a fast path
 inference.py      the types of JSON without a schema

@@ -18,6 +18,7 @@ from raftlog.records.formats.problems import VALUES_MAX, BeyondLimit, Budget, Mi
 from raftlog.records.formats.values import json_of, parsed
 from raftlog.registry.formats.avro_types import AvroField, AvroType
 
+from .connect_decimals import with_avro_bytes_decimal, with_struct_decimal
 from .evolution import Changes, Default
 from .shapes import Shape, double_of, list_shape, map_shape, single_of
 from .simple_values import exact_double, fitting
@@ -87,14 +88,15 @@ class AvroShapes:
 
     def _shape(self, avro: AvroType, outer: tuple[AvroType, ...], later: Later) -> Shape:
         if avro.kind in SIMPLE:
-            return simple_shape(avro, self.known)
+            return with_avro_bytes_decimal(avro, simple_shape(avro, self.known))
         if avro.kind == "union":
             return self._union(avro, outer, later)
         if avro in outer or len(outer) > DEPTH_MAX or (outer and len(avro.fields) > self._fields_left):
             return Shape(JSON)
         self._fields_left -= len(avro.fields)
         if avro.kind == "record":
-            return self._record(avro, (*outer, avro), later.like(avro))
+            shape = self._record(avro, (*outer, avro), later.like(avro))
+            return with_struct_decimal(avro.name, shape)
         item = self._shape(avro.items, (*outer, avro), later.like(avro).items())
         return list_shape(item) if avro.kind == "array" else map_shape(SIMPLE["string"], item)
 

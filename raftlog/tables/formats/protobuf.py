@@ -15,6 +15,7 @@ from raftlog.records.formats.protobuf_reader import Reader
 from raftlog.records.formats.protobuf_wire import NULL_VALUE, WRAPPER, Field, Message, Types
 from raftlog.records.formats.values import integer_of, json_of, parsed
 
+from .connect_decimals import with_struct_decimal
 from .evolution import Changes, Default
 from .json_values import json_shape
 from .shapes import Shape, double_of, list_shape, map_shape, single_of
@@ -84,7 +85,8 @@ class _Shapes:
             (kept if is_kept else removed)[field.name] = [field, *successors][-1].name
             shapes[field.name] = self._of_field(field, outer, successors, is_newest=is_kept and later.is_newest)
         defaults = self._defaults(later.versions[-1], set(kept.values()), outer) if later.is_newest else {}
-        return Changes.of(kept, removed, defaults).shape(shapes)
+        shape = Changes.of(kept, removed, defaults).shape(shapes)
+        return with_struct_decimal(message.name, shape)
 
     def _defaults(self, newest: Message, kept: set[str], outer: tuple[Message, ...]) -> dict[str, Default]:
         """A field without presence is 0, false or empty in the records of an earlier version."""

@@ -16,7 +16,20 @@ from raftlog.records.formats.problems import Mismatch
 from .casts import cast_for
 from .places import Places, within
 from .simple_values import Convert, as_json, as_text, lenient_parser, refuse
-from .types import JSON, MIXED, NESTED_FIELDS_MAX, UNKNOWN, Type, fields_of, item_width_max, stored, struct_of, width_of
+from .types import (
+    DECIMAL_DIGITS_MAX,
+    JSON,
+    MIXED,
+    NESTED_FIELDS_MAX,
+    UNKNOWN,
+    Type,
+    fields_of,
+    is_number,
+    item_width_max,
+    stored,
+    struct_of,
+    width_of,
+)
 
 Problems: TypeAlias = dict[int, Mismatch]  # Why rows do not fit, by their index.
 
@@ -45,6 +58,7 @@ class Shape(NamedTuple):
     inner: tuple[Shape, ...] = ()  # The fields of a struct, the item of a list, or the key and the item of a map.
     others: Mapping[Type, Convert] = {}  # They replace `parse` for columns of other simple types.
     choose: Callable[[Any], tuple[int, Any]] | None = None  # Of a union: returns the index of a branch in `inner`, and its value.
+    decimal: Convert | None = None  # It returns the Decimal that a struct or bytes stand for.
 
 
 def struct_shape(fields: Mapping[str, Shape], parse: Convert = same) -> Shape:
@@ -82,6 +96,8 @@ def converter(source: Shape, target: Type, declared: Places) -> Convert:
         return _branch_converter(source, target, declared)
     if target == MIXED:
         return as_text
+    if source.decimal is not None and is_number(target):
+        return _decimal_converter(source.decimal, target)
     parse = source.parse
     if types.is_struct(source.type) and types.is_struct(target):
         fields = _field_converters(source, target, declared)
@@ -110,6 +126,12 @@ def _simple_converter(source: Shape, target: Type) -> Convert:
         return as_text  # JSON has them as text, so earlier records may have made such a column.
     parse, cast = source.parse, cast_for(source.type, target)
     return partial(refuse, target) if cast is None else lambda value: cast(parse(value))
+
+
+def _decimal_converter(decimal: Convert, target: Type) -> Convert:
+    cast = cast_for(pa.decimal128(DECIMAL_DIGITS_MAX), target)
+    assert cast is not None
+    return lambda value: cast(decimal(value))
 
 
 def _either(first: Convert, second: Convert, value: Any) -> Any:
