@@ -12,6 +12,7 @@ from raftlog.broker.repair.history import ScrubHistory
 from raftlog.broker.repair.scrubber import Selection
 from raftlog.broker.replication.committed import CommittedLog
 from raftlog.ids import TopicPartition
+from raftlog.quorum.disk.sync_mark import MARK_FILE
 from raftlog.storage.segment import Segment
 from tests.simulation.cluster.damage import harms, stored
 from tests.simulation.cluster.damage.wounds import Wounds
@@ -90,6 +91,8 @@ class DamageWatch:
 
     def _check_alarm(self, outcome: str, path: str, name: TopicPartition | None, reason: str) -> None:
         """Records are repaired only where some were damaged. A damaged file may make a node rebuild others."""
+        if path.endswith(MARK_FILE):
+            return  # It is overwritten in place, and the simulated power loss tears even one sector.
         node_id = int(stored.directory_of(path).rpartition("-")[2])
         causes = [wound for wound in self._wounds.all if wound.node_id == node_id and (name is None or wound.name in (None, name))]
         if not causes and (node_id, name) not in self._wounds.outdated:
