@@ -14,7 +14,7 @@ from collections.abc import AsyncGenerator, Generator
 from contextlib import aclosing
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Final, NoReturn
+from typing import Final, NamedTuple, NoReturn
 
 from msgspec import Struct
 from msgspec import field as msgspec_field
@@ -76,8 +76,15 @@ class Loaded(Struct):
     are_epochs_rebuilt: bool = False
 
 
+class _Gap(NamedTuple):
+    """The offsets from `start_offset` on are missing before the batch at `position`."""
+
+    start_offset: Offset
+    position: int
+
+
 class Mended(Exception):
-    """A segment was replaced after its first batches were replayed. Load the log again."""
+    """A segment was changed after its first batches were replayed. Load the log again."""
 
 
 @dataclass(slots=True)
@@ -102,6 +109,8 @@ class Loader:
     mended: set[Offset] = field(default_factory=set)  # The segments that have raised `Mended`, also in earlier attempts.
     is_start_unknown: bool = False  # The checkpoint of the log starts is missing or damaged.
     are_epochs_rebuilt: bool = False
+    recovered_offset: Offset = 0  # The end of the last batch that the recovery has read.
+    last_gap: _Gap | None = None  # Directly before that batch.
 
     async def load(self) -> Loaded:
         """Return the log's content, repaired if necessary. Raises Mended, and StorageError, which names the path."""
@@ -477,6 +486,8 @@ class Loader:
             behind = marked if place == first else None
             if behind is None and (aborted := file_name(segment.base_offset, ABORTED_INDEX_SUFFIX)) in names:
                 self.directory.remove(aborted)
+            self.recovered_offset = segment.base_offset if behind is None else behind.end_offset
+            self.last_gap = None
             problem = await segment.recover(partial(self._recovered, segment), behind=behind)
             if segment.layout is not None and segment.layout.size_bytes != segment.size_bytes:
                 segment.layout = None  # It is from before a truncation, and the crash has lost the newer one.
@@ -484,6 +495,8 @@ class Loader:
             end_offset = segment.base_offset if last_offset is None else last_offset + 1
             if problem is not None:
                 await self._before_cut(place, end_offset)
+            await self._check_last_offset(place)
+            if problem is not None:
                 self.cut_bytes += segment.file.size() - segment.size_bytes
                 segment.file.truncate(segment.size_bytes)
                 segment.file.sync()
@@ -509,8 +522,37 @@ class Loader:
                 await self._mend_and_begin_again(place, problem)
         await self._mender.keep_tail(segment, expected)
 
+    async def _check_last_offset(self, place: int) -> None:
+        """Raise Mended if the last batch of a recovered segment follows a gap, and nothing vouches for its offset.
+
+        No CRC covers that offset, and the log would continue from it. A true gap is in a compacted
+        log that this replica was copying, so it can fetch the batch again.
+        """
+        segment, gap = self.segments[place], self.last_gap
+        if gap is None or self.clean_shutdown or segment.base_offset in self.mended:
+            return
+        expected = self._expected(place)
+        if expected.end_offset == self.recovered_offset:
+            return
+        problem = await self._mender.problem_of(segment, expected)
+        if problem is not None and (expected.is_closed or gap.start_offset < self.recovery_point):
+            await self._mend_and_begin_again(place, problem)
+        if gap.start_offset < self.recovery_point:
+            return
+
+        logger.warning("%s: cut at offset %d: the last batch follows a gap", self.directory, gap.start_offset)
+        segment.size_bytes = gap.position
+        await self._mender.keep_tail(segment, expected)
+        segment.file.truncate(gap.position)
+        segment.file.sync()
+        self.mended.add(segment.base_offset)
+        raise Mended
+
     def _recovered(self, segment: Segment, found: list[Found]) -> None:
-        for _, header, _ in found:
+        for position, header, _ in found:
+            has_gap = header.base_offset > self.recovered_offset
+            self.last_gap = _Gap(self.recovered_offset, position) if has_gap else None
+            self.recovered_offset = header.end_offset
             if header.leader_epoch != self.epochs.latest_epoch and header.leader_epoch >= 0:
                 self.epochs.assign(header.leader_epoch, header.base_offset)
         self._add_producers(found, recovered=segment)

@@ -128,13 +128,17 @@ class DamageWatch:
     def _problems_of(self, node_id: int, name: TopicPartition) -> Iterator[str]:
         """Yield what is wrong with the segments of a replica. `Watch.check_end` compares the replicas."""
         disk = self._cluster.disks[node_id]
+        broker = self._cluster.nodes[node_id].broker if node_id in self._cluster.nodes else None
+        hosted = None if broker is None else broker.replicas.partitions.by_name.get(name)
+        start_offset = 0 if hosted is None else hosted.log.log_start_offset
         end_offset = None
         for path, inode in stored.segments_of(disk, name).items():
             batches = stored.batches_in(bytes(inode.content))
             base_offset = int(stored.name_of(path).removesuffix(".log"))
             if stored.size_of(batches) != len(inode.content):
                 yield f"{path} has no intact batch at byte {stored.size_of(batches)}"
-            if any(batch.is_placeholder for batch in batches) and name not in self._wounds.given_up:
+            # Nobody looks for records that were deleted.
+            if any(batch.is_placeholder and batch.end_offset > start_offset for batch in batches) and name not in self._wounds.given_up:
                 yield f"{path} has a placeholder"
             has_gap = end_offset not in (None, base_offset) or not stored.is_dense(batches, base_offset)
             if has_gap and not self._wounds.is_compacted(name):
