@@ -177,6 +177,25 @@ def test_an_accepted_loss_is_no_copy_for_another_replica() -> None:
     with_cluster(scenario)
 
 
+def test_a_follower_that_is_stuck_at_the_damage_has_no_copy() -> None:
+    async def scenario(cluster: Cluster) -> None:
+        await cluster.kill(3)
+        for file in cluster.disks[3].list(f"/node-3/{PLAIN}"):
+            if file != "partition.metadata":
+                cluster.disks[3].remove(f"/node-3/{PLAIN}/{file}")
+        for node_id in (1, 2):
+            harm(cluster, node_id, PLAIN, "records of the middle batch")
+        cluster.start(3)
+        await cluster.wait_until_ready()
+        await until(lambda: all(cluster.log(node_id, PLAIN).damage.has_no_copy for node_id in (1, 2)))
+        await asyncio.sleep(40)
+        (found,) = open_damage(cluster, 1)
+        assert cluster.log(3, PLAIN).log_end_offset == found.start_offset
+        assert found.has_no_copy
+
+    with_cluster(scenario)
+
+
 def test_a_compacted_log_without_a_whole_copy_is_kept_on_all_replicas() -> None:
     async def scenario(cluster: Cluster) -> None:
         for node_id, kind in zip(cluster.node_ids, ("records of the middle batch", "records of the last batch", "zeroed block"), strict=True):

@@ -19,6 +19,8 @@ async def answer(partition: Partition, offsets: range, *, is_check_only: bool) -
     """Return the first batches of these offsets, or how far this replica lacks them. Raises KafkaStorageError."""
     log = partition.log
     purge_count = log.purge_count
+    if offsets.start >= log.log_end_offset:  # For example a follower that is stuck at this very damage.
+        return _refusal(log, ErrorCode.offset_out_of_range, offsets.stop)
     try:
         if is_check_only:
             next_offset, records = await _check(log, offsets.start), b""
