@@ -196,6 +196,23 @@ def test_a_follower_that_is_stuck_at_the_damage_has_no_copy() -> None:
     with_cluster(scenario)
 
 
+def test_a_compacted_log_is_copied_from_a_replica_with_the_same_accepted_loss() -> None:
+    async def scenario(cluster: Cluster) -> None:
+        for node_id in cluster.node_ids:
+            harm(cluster, node_id, COMPACTED, "records of the last batch", segment=-1)
+        await asyncio.gather(*map(cluster.scrub, cluster.node_ids))
+        for node_id in cluster.node_ids:
+            await cluster.broker(node_id).repairs.accept_loss(Selection(COMPACTED.topic))
+            assert not open_damage(cluster, node_id)
+        right = await cluster.view(1, COMPACTED)
+
+        harm(cluster, 3, COMPACTED, "records of the middle batch", segment=0)
+        assert not (await cluster.scrub(3)).damage
+        assert (await cluster.view(3, COMPACTED)).table == right.table
+
+    with_cluster(scenario)
+
+
 def test_a_compacted_log_without_a_whole_copy_is_kept_on_all_replicas() -> None:
     async def scenario(cluster: Cluster) -> None:
         for node_id, kind in zip(cluster.node_ids, ("records of the middle batch", "records of the last batch", "zeroed block"), strict=True):

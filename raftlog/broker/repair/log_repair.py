@@ -156,7 +156,7 @@ class LogRepair:
         await self._wait_until_committed(offsets.stop)
         # Until the last segment is replaced, the log is a mix of two replicas.
         log.damage.doubt(offsets, COPYING_REASON)
-        how = Replacement(copies=self.copies.only_from(source).pieces, is_copied_whole=True, keeps_original=False)
+        how = Replacement(copies=self.copies.only_from(source).pieces, is_copied_whole=True, unfound=Placeholder.LOST, keeps_original=False)
         offset = offsets.start
         while offset < offsets.stop:
             segment = log.segments.holding(offset)

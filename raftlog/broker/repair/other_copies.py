@@ -12,9 +12,9 @@ from typing import Final
 from raftlog.broker.replication.hosted import HostedPartitions
 from raftlog.broker.replication.partition import Partition
 from raftlog.broker.replication.replica_reads import ReplicaRead, ReplicaReads
-from raftlog.core.log.placeholders import stands_for_damage
+from raftlog.core.log.placeholders import is_missing, stands_for_damage
 from raftlog.environment import Buffer
-from raftlog.errors import CorruptMessage, ErrorCode, RaftlogError
+from raftlog.errors import CorruptMessage, ErrorCode, OffsetOutOfRange, RaftlogError
 from raftlog.ids import NodeId, Offset
 from raftlog.protocol.batches import verify
 from raftlog.storage.damage.inspection import has_known_epoch
@@ -104,17 +104,42 @@ class OtherCopies:
     # --- a whole log ---
 
     async def whole_replica(self, offsets: range) -> NodeId | None:
-        """Return a replica that has just checked all these offsets, and knows of no damage. Return None if there is none."""
+        """Return a replica without damage that has just sent all these offsets, or None.
+
+        The batches are dropped. A copy closes the whole log, so it must not begin unless it can end.
+        """
         for node_id in self.node_ids:
-            offset = offsets.start
-            while offset < offsets.stop:
-                found = await self._ask(node_id, range(offset, offsets.stop), is_check_only=True)
-                if found is None or found.error_code != ErrorCode.none or not found.is_whole:
-                    break
-                offset = found.next_offset
-            else:
+            if await self._can_copy_from(node_id, offsets):
                 return node_id
         return None
+
+    async def _can_copy_from(self, node_id: NodeId, offsets: range) -> bool:
+        last = await self._ask(node_id, offsets[-1:], is_check_only=True)
+        if last is None or last.error_code != ErrorCode.none or not last.is_whole:
+            return False
+        try:
+            async for _ in self.only_from(node_id).pieces(offsets):
+                pass
+        except RepairPostponed:
+            return False
+        return True
+
+    async def has_nothing_at(self, offsets: range) -> bool:
+        """True if this replica neither has records at these offsets nor looks for them."""
+        log = self._partition.log
+        offset: Offset = offsets.start
+        while offset < offsets.stop:
+            try:
+                batches = await log.read_cold(offset, size_bytes_max=1, end_offset=log.log_end_offset, minimum_one_batch=True, passes_damage=True)
+            except OffsetOutOfRange:  # The log was cut meanwhile.
+                return False
+            if not len(batches):
+                return False
+            header = verify(batches)
+            if header.base_offset < offsets.stop and (header.record_count or is_missing(header)):
+                return False
+            offset = max(header.end_offset, offset + 1)
+        return True
 
     async def _ask(self, node_id: NodeId, offsets: range, *, is_check_only: bool = False) -> ReplicaRead | None:
         """Return None if the replica can't answer. It is not asked again in this attempt."""
@@ -150,6 +175,8 @@ class OtherCopies:
     async def read_from(self, node_id: NodeId, offsets: range) -> tuple[list[Salvaged], ReplicaRead]:
         """Return the first batches of one replica, and its response. Raises RepairPostponed."""
         found = await self._ask(node_id, offsets)
+        if found is not None and found.is_given_up:
+            return [], found
         batches = self._batches_of(node_id, found) if found is not None and found.error_code == ErrorCode.none else None
         if found is None or batches is None:
             raise RepairPostponed(self.obstacles.get(node_id, f"broker {node_id} lacks offset {offsets.start}"))
@@ -165,10 +192,17 @@ class WholeCopy:
         self._purge_count: int | None = None
 
     async def pieces(self, offsets: range) -> AsyncIterator[Piece]:
-        """Yield the batches of these offsets. Raises RepairPostponed."""
+        """Yield the batches of these offsets, and the offsets that were given up. Raises RepairPostponed."""
         offset: Offset = offsets.start
         while offset < offsets.stop:
             batches, response = await self._copies.read_from(self._node_id, range(offset, offsets.stop))
+            if response.is_given_up:
+                lost = range(offset, min(response.next_offset, offsets.stop))
+                if not await self._copies.has_nothing_at(lost):
+                    raise RepairPostponed(f"broker {self._node_id} has lost offset {offset}")
+                yield lost
+                offset = lost.stop
+                continue
             # A value may be copied already, while the tombstone after it is gone now.
             if self._purge_count not in (None, response.purge_count):
                 raise RepairPostponed(f"broker {self._node_id} has removed tombstones during the copy")

@@ -79,8 +79,9 @@ async def _read(partition: Partition, offsets: range) -> tuple[Offset, bytes]:
             next_offset = offsets.stop  # Compaction has removed the rest.
             break
         if stands_for_damage(header):
-            if not size_bytes:
+            if header.base_offset <= offsets.start:
                 raise _Lost(header.end_offset)
+            next_offset = header.base_offset  # A gap before it is no loss.
             break
         next_offset = header.end_offset
         size_bytes = position + header.size_bytes

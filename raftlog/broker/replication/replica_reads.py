@@ -40,6 +40,11 @@ class ReplicaRead(msgspec.Struct, frozen=True, kw_only=True):
     is_whole: bool = False
     records: bytes = b""
 
+    @property
+    def is_given_up(self) -> bool:
+        """True if the operator has accepted the loss of these offsets on that replica."""
+        return self.error_code == ErrorCode.corrupt_message and self.is_whole
+
 
 class ReplicaReads:
     """The connections to other brokers. They exist only while they are used."""

@@ -194,7 +194,6 @@ def test_a_compacted_log_without_a_whole_copy_is_kept_and_explained(site: Site) 
     assert "a deleted key, may come back" in site.run("topics", "accept-loss", "orders", "--dry-run")[1]
 
 
-@pytest.mark.xfail(strict=True, reason="the second replica tries to copy the first one, and is stuck at its placeholder")
 def test_each_replica_of_a_compacted_log_keeps_what_it_has(site: Site) -> None:
     site.fill(**{"cleanup.policy": "compact"})
     site.damage(1, 1)
