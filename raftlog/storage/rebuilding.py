@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 
 from raftlog.core.log.producers import ProducerStates
-from raftlog.errors import CorruptMessage, StorageError
+from raftlog.errors import CorruptMessage, StorageError, UnsupportedForMessageFormat
 from raftlog.ids import NO_UUID, Offset
-from raftlog.protocol.batches import iterate_batches
+from raftlog.protocol.batches import iterate_batches, verify
 from raftlog.slices import in_slices, others_run
 from raftlog.storage import checkpoints
 from raftlog.storage.checkpoints import RebuiltFile
@@ -19,6 +19,7 @@ from raftlog.storage.reading import LogReads
 from raftlog.storage.scanning import CHUNK_BYTES, Scan
 from raftlog.storage.segment import Segment
 from raftlog.storage.segment_files import ABORTED_INDEX_SUFFIX, CHECKSUMS_SUFFIX, INDEX_SUFFIX
+from raftlog.storage.segments import EndsEarly
 
 
 class LogRebuilds(LogReads):
@@ -134,7 +135,8 @@ class LogRebuilds(LogReads):
     async def replay_from(self, offset: Offset) -> bool:
         """Read the producers and the aborted transactions again, from the segment with `offset` on.
 
-        Return False if the log was changed meanwhile. The log must have no damage. Raises CorruptMessage.
+        Return False if the log was changed meanwhile. The result is final only if the log has no damage.
+        Raises CorruptMessage.
         """
         changes = self.segments.changes
         start_offset = self.segments.holding(offset).base_offset
@@ -167,11 +169,22 @@ class LogRebuilds(LogReads):
     async def _replay_chunk(self, producers: ProducerStates, offset: Offset, aborted: dict[Segment, AbortedIndex]) -> Offset:
         """Replay the next batches, and return the offset after them. This reads also what is closed to readers."""
         changes = self.segments.changes
-        batches = await self.segments.read_cold(offset, CHUNK_BYTES, None, True)
+        try:
+            batches = await self.segments.read_cold(offset, CHUNK_BYTES, None, True)
+            if not len(batches):
+                raise CorruptMessage(f"offset {offset} can't be read")
+            for _, batch in iterate_batches(batches):
+                verify(batch)
+        except EndsEarly as early:
+            if changes == self.segments.changes:
+                await self._require_valid_end(early)
+            return offset
+        except (StorageError, CorruptMessage, UnsupportedForMessageFormat) as error:
+            if changes == self.segments.changes:
+                raise self.suspect(offset, str(error)) from error
+            return offset
         if changes != self.segments.changes:
             return offset
-        if not len(batches):
-            raise CorruptMessage(f"offset {offset} of {self.topic_partition} can't be read")
         now_ms = self._clock.expiry_ms()
         for header, batch in iterate_batches(batches):
             offset = header.end_offset

@@ -12,8 +12,10 @@ import pytest
 
 from raftlog.broker.repair import scrubber
 from raftlog.broker.repair.scrubber import Selection
+from raftlog.core.log.producers import EndMarker
 from raftlog.errors import RecordsLost, StorageError
 from raftlog.ids import TopicPartition
+from raftlog.protocol.batches import Record, encode_batch, iterate_headers
 from raftlog.testing.simulation import virtual_time
 from tests.simulation.damage.cells import Cell, damage
 from tests.simulation.damage.lived import CLEANING, COMPACTED, PLAIN, SETTINGS, Cluster, lived
@@ -209,6 +211,49 @@ def test_a_compacted_log_is_copied_from_a_replica_with_the_same_accepted_loss() 
         harm(cluster, 3, COMPACTED, "records of the middle batch", segment=0)
         assert not (await cluster.scrub(3)).damage
         assert (await cluster.view(3, COMPACTED)).table == right.table
+
+    with_cluster(scenario)
+
+
+def test_a_commit_marker_that_is_repaired_late_keeps_its_transaction_committed() -> None:
+    async def scenario(cluster: Cluster) -> None:
+        replicas = cluster.broker(1).replicas
+        producer = {"producer_id": 7, "producer_epoch": 0}
+        for node_id in cluster.node_ids:
+            cluster.log(node_id, PLAIN).roll()
+        for committed in (True, False):
+            batch = encode_batch([Record(0, cluster.clocks[1].wall_ms(), b"key", b"value")], **producer, transactional=True)
+            verification = replicas.begin_verification(PLAIN, **producer, first_sequence=-1)
+            await replicas.append_internal(PLAIN, batch, verification=verification)
+            await replicas.append_marker(PLAIN, **producer, marker=EndMarker(committed=committed, coordinator_epoch=0))
+        await until(cluster.is_in_sync)
+        right = await cluster.view(1, PLAIN)
+
+        await cluster.stop(3)
+        for node_id in (1, 2):
+            segment = cluster.log(node_id, PLAIN).segments.active
+            positions = [position for position, _ in iterate_headers(cluster.disks[node_id].read(segment.path()))]
+            segment.file.write_at(positions[1] + 62, (b"damage",))
+        await cluster.scrub(1)
+        cluster.start(3)
+        await cluster.wait_until_ready()
+        await until(lambda: not open_damage(cluster, 1))
+        assert (await cluster.view(1, PLAIN)).records == right.records
+
+    with_cluster(scenario)
+
+
+@pytest.mark.parametrize("place", [0, 1])
+def test_a_segment_that_was_removed_with_its_indexes_gets_its_aborted_transactions_back(place: int) -> None:
+    async def scenario(cluster: Cluster) -> None:
+        stem = cluster.log(3, PLAIN).segments.from_offset(0)[place].path("")
+        await cluster.stop(3)
+        for path in cluster.disk(3):
+            if path.startswith(stem):
+                cluster.disks[3].remove(path)
+        cluster.start(3)
+        await cluster.wait_until_ready()
+        await require_whole(cluster, PLAIN)
 
     with_cluster(scenario)
 

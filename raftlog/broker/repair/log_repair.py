@@ -4,7 +4,8 @@
 2. A damaged one is written again with its intact batches. The others come from other copies.
 3. A compacted log takes no single ranges: replicas compact differently, so a mix could bring back a
    deleted key. It is copied whole, from one replica that has no damage.
-4. When the log is whole, its producers and transactions are read again if they may be wrong.
+4. If the producers and transactions may be wrong, they are read again before a repaired segment is
+   opened. While the log still lacks batches, that is repeated after their repair.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final
 
 from raftlog.broker.repair.history import ScrubHistory
@@ -49,12 +50,14 @@ class LogRepair:
     on_confirmed: Callable[[], Awaitable[None]]  # The damage is real: a leader hands over.
     is_caught_up: bool  # The replica is in the ISR, or the partition has no leader to catch up with.
     accepts_loss: bool = False
+    _unreplayed: list[range] = field(default_factory=list)  # Intact offsets that stay closed until the replay.
 
     async def run(self) -> None:
         log = self.log
         for segment in log.segments.from_offset(0):
             if log.damage.needs_inspection(log.offsets_of(segment)) and not segment.is_removed:
                 await self._repair_segment(segment)
+        await self._open_after_replay()
         await log.save_damage()
 
         if log.damage.ranges and self._needs_whole_copy:
@@ -65,6 +68,7 @@ class LogRepair:
 
         if not log.damage.ranges:
             await self._replay()
+            self._end_replay()
         await log.save_damage()
 
     @property
@@ -100,9 +104,13 @@ class LogRepair:
         if found.problem is None and found.are_epochs_wrong:
             await self._rebuild_epochs()
         if found.problem is None and found.is_aborted_wrong:
-            await self._rebuild_aborted(segment)
+            self._rebuild_aborted(segment)
 
-        log.damage.replace(offsets, (_missing_range(each, reason) for each in missing))
+        replay_offset = log.damage.replay_offset
+        if not missing and replay_offset is not None and replay_offset < offsets.stop:
+            self._unreplayed.append(offsets)  # Its index of aborted transactions may be wrong.
+        else:
+            log.damage.replace(offsets, (_missing_range(each, reason) for each in missing))
         log.damage.keep_within(range(log.log_start_offset, log.log_end_offset))
         if reason and not missing:
             self._report("repaired", segment.base_offset, offsets, reason)
@@ -132,9 +140,8 @@ class LogRepair:
             path = f"{self.log.directory}/{LEADER_EPOCHS}"
             self.history.note_repair(self.directory, "rebuilt", path=path, reason="it did not match the batches", name=self.partition.name)
 
-    async def _rebuild_aborted(self, segment: Segment) -> None:
+    def _rebuild_aborted(self, segment: Segment) -> None:
         self.log.damage.replay_from(segment.base_offset)
-        await self._replay()
         path = segment.path(ABORTED_INDEX_SUFFIX)
         self.history.note_repair(self.directory, "rebuilt", path=path, reason=ABORTED_REASON, name=self.partition.name)
 
@@ -167,6 +174,7 @@ class LogRepair:
         await self._replay()
         log.damage.replace(offsets, ())
         log.damage.end_doubt()
+        self._end_replay()
         log.purge_count += 1  # Coordinators that have read a part of the old log begin again.
         await self.directory.forget_cleaned(self.partition.name)
         self._report("repaired", offsets.start, offsets, f"{reason}; the log was copied from broker {source}")
@@ -193,11 +201,25 @@ class LogRepair:
             if found.problem is not None or found.missing:
                 await self.segments.close_segment(segment)
                 await self.segments.replace(segment, how)
-            log.damage.replace(offsets, ())
-        await self._replay()
+            self._unreplayed.append(offsets)
+        await self._open_after_replay()
         log.damage.end_doubt()
+        self._end_replay()
         for lost in given_up:
             self._report("lost", lost.start_offset, range(lost.start_offset, lost.end_offset), lost.reason)
+
+    async def _open_after_replay(self) -> None:
+        if not self._unreplayed:
+            return
+        await self._replay()
+        while self._unreplayed:
+            self.log.damage.replace(self._unreplayed.pop(), ())
+        self._end_replay()
+
+    def _end_replay(self) -> None:
+        """A replay is final only if the log is whole: a missing batch may be the marker of a transaction."""
+        if not self.log.damage.ranges:
+            self.log.damage.replay_offset = None
 
     async def _replay(self) -> None:
         log = self.log
@@ -205,7 +227,6 @@ class LogRepair:
             return
         if not await log.replay_from(log.damage.replay_offset):
             raise RepairPostponed("the log has changed")
-        log.damage.replay_offset = None
 
     def _report(self, outcome: Outcome, offset: int, offsets: range, reason: str) -> None:
         path = self.log.segments.holding(offset).path()

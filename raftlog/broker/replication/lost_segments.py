@@ -108,6 +108,7 @@ class LostSegments:
             _, found_end_offset = segment.locate_end(end_offset)
             if found_end_offset < end_offset:
                 self.log.damage.add(DamagedRange(start_offset=segment.base_offset, end_offset=end_offset, reason=REMOVED))
+                self.log.damage.replay_from(segment.base_offset)  # Their aborted transactions may be gone, too.
 
     async def _close_lost_start(self, start_offset: Offset) -> None:
         log = self.log
@@ -122,6 +123,7 @@ class LostSegments:
             return
         log.log_start_offset = max(start_offset, log.earliest_offset)
         log.damage.confirm(offsets, REMOVED)
+        log.damage.replay_from(offsets.start)
         await log.save_damage()
         await SegmentRepairs(log, self.environment.files, self.environment.clock).insert_missing(offsets)
 

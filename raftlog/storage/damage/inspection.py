@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from raftlog.core.log.epochs import EpochCache
-from raftlog.core.log.placeholders import is_missing
+from raftlog.core.log.placeholders import is_missing, stands_for_damage
 from raftlog.errors import CorruptMessage, UnsupportedForMessageFormat
 from raftlog.ids import NO_LEADER_EPOCH, NO_TIMESTAMP, LeaderEpoch, Offset, ProducerId
 from raftlog.protocol.batches import HEADER_BYTES, TRANSACTIONAL, BatchHeader, size_at, verify
@@ -247,6 +247,8 @@ class _IndexCheck:
             self._time_ms, self._time_offset = next(self._time_entries, (NEVER, NEVER))
         if header.attributes & TRANSACTIONAL:
             self._check_transaction(header, chunk[at : at + header.size_bytes])
+        elif self._first_offsets and stands_for_damage(header):
+            self._first_offsets.clear()  # The destroyed batches may have had their markers.
 
     def _check_offset_entry(self, header: BatchHeader, position: int) -> None:
         is_right = position == self._entry_position and header.base_offset <= self._entry_offset
