@@ -59,6 +59,8 @@ class SegmentRepairs:
     async def close_segment(self, segment: Segment) -> None:
         """Let new records go to another segment, and make sure that this one has a file."""
         log = self._log
+        if segment.is_removed:  # A new file with its name would become a segment at the next start.
+            raise RepairPostponed("the log was cut")
         if segment is log.segments.active:
             log.roll()
         if segment is log.segments.active:

@@ -11,11 +11,13 @@ from collections.abc import Awaitable, Callable
 import pytest
 
 from raftlog.broker.repair import scrubber
+from raftlog.broker.repair.other_copies import OtherCopies
 from raftlog.broker.repair.scrubber import Selection
 from raftlog.core.log.producers import EndMarker
 from raftlog.errors import RecordsLost, StorageError
 from raftlog.ids import TopicPartition
 from raftlog.protocol.batches import Record, encode_batch, iterate_headers
+from raftlog.storage.repairs import RepairPostponed, SegmentRepairs
 from raftlog.testing.simulation import virtual_time
 from tests.simulation.damage.cells import Cell, damage
 from tests.simulation.damage.lived import CLEANING, COMPACTED, PLAIN, SETTINGS, Cluster, lived
@@ -256,6 +258,41 @@ def test_a_segment_that_was_removed_with_its_indexes_gets_its_aborted_transactio
         await require_whole(cluster, PLAIN)
 
     with_cluster(scenario)
+
+
+def test_damage_that_is_found_while_a_loss_is_accepted_is_repaired(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scenario(cluster: Cluster) -> None:
+        for node_id in cluster.node_ids:
+            harm(cluster, node_id, PLAIN, "records of the middle batch")
+        await asyncio.gather(*map(cluster.scrub, cluster.node_ids))
+        await asyncio.sleep(60)
+        right = await cluster.view(1, PLAIN)
+        log = cluster.log(1, PLAIN)
+
+        async def meet_damage(copies: OtherCopies, offsets: range) -> bool:
+            monkeypatch.undo()
+            harm(cluster, 1, PLAIN, "records of the last batch", segment=0)
+            log.suspect(log.log_start_offset, "a reader has met damage")
+            return False
+
+        monkeypatch.setattr(OtherCopies, "has_any", meet_damage)
+        await cluster.broker(1).repairs.accept_loss(Selection(PLAIN.topic))
+        assert not open_damage(cluster, 1)
+        assert (await cluster.view(1, PLAIN)).records == right.records
+
+    with_cluster(scenario)
+
+
+def test_a_repair_does_not_bring_back_the_file_of_a_truncated_segment() -> None:
+    async def scenario(cluster: Cluster) -> None:
+        log = cluster.log(1, PLAIN)
+        segment = log.segments.active
+        log.truncate_to(log.segments.bases[-2])
+        with pytest.raises(RepairPostponed):
+            await SegmentRepairs(log, cluster.disks[1], cluster.clocks[1]).close_segment(segment)
+        assert not cluster.disks[1].exists(segment.path())
+
+    with_cluster(scenario, nodes=1)
 
 
 def test_a_compacted_log_without_a_whole_copy_is_kept_on_all_replicas() -> None:

@@ -54,6 +54,7 @@ class LogRepair:
 
     async def run(self) -> None:
         log = self.log
+        sought = log.damage.ranges
         for segment in log.segments.from_offset(0):
             if log.damage.needs_inspection(log.offsets_of(segment)) and not segment.is_removed:
                 await self._repair_segment(segment)
@@ -64,7 +65,7 @@ class LogRepair:
             await self.on_confirmed()
             await self._copy_whole()
         if log.damage.ranges and self.accepts_loss:
-            await self._accept_rest()
+            await self._accept_rest(sought)
 
         if not log.damage.ranges:
             await self._replay()
@@ -152,11 +153,13 @@ class LogRepair:
         if not self.is_caught_up:
             # The leader may have removed a tombstone that this replica has not fetched yet.
             raise RepairPostponed("the replica has to catch up with its leader first")
+        self._require_damage()
         damage_end = max(found.end_offset for found in log.damage.ranges)
         source = await self.copies.whole_replica(range(log.log_start_offset, max(damage_end, self.partition.high_watermark)))
         if source is None:
             return
 
+        self._require_damage()
         reason = log.damage.ranges[0].reason
         log.roll()
         offsets = range(log.log_start_offset, log.segments.active.base_offset)
@@ -179,6 +182,11 @@ class LogRepair:
         await self.directory.forget_cleaned(self.partition.name)
         self._report("repaired", offsets.start, offsets, f"{reason}; the log was copied from broker {source}")
 
+    def _require_damage(self) -> None:
+        """While another broker was asked, the damaged offsets or the whole log may have been deleted."""
+        if not self.log.damage.ranges or self.log.segments.is_abandoned:
+            raise RepairPostponed("the log has changed")
+
     async def _wait_until_committed(self, offset: int) -> None:
         for _ in range(COMMIT_POLLS):
             if self.partition.high_watermark >= offset:
@@ -186,11 +194,12 @@ class LogRepair:
             await asyncio.sleep(COMMIT_POLL_S)
         raise RepairPostponed(f"the records up to offset {offset} are not committed yet")
 
-    async def _accept_rest(self) -> None:
+    async def _accept_rest(self, sought: tuple[DamagedRange, ...]) -> None:
         """Open what no copy has repaired. Missing offsets stay without records, and doubtful ones keep theirs."""
         log = self.log
         given_up = log.damage.ranges
-        how = Replacement(copies=_no_copies, unfound=Placeholder.LOST, keeps_original=False)
+        if not all(_is_among(damaged, sought) for damaged in given_up):
+            raise RepairPostponed("more damage was found, and another replica may have those records")
         for segment in log.segments.from_offset(0):
             offsets = log.offsets_of(segment)
             if not any(found.overlaps(offsets) for found in given_up):
@@ -199,6 +208,7 @@ class LogRepair:
             if found is None:
                 raise RepairPostponed("the log has changed")
             if found.problem is not None or found.missing:
+                how = Replacement(copies=_no_copies, unfound=Placeholder.LOST, keeps_original=found.problem is not None)
                 await self.segments.close_segment(segment)
                 await self.segments.replace(segment, how)
             self._unreplayed.append(offsets)
@@ -233,6 +243,10 @@ class LogRepair:
         verb = "are repaired" if outcome == "repaired" else "are given up, at the operator's request"
         logger.warning("%s: offsets %d to %d %s: %s", self.partition.name, offsets.start, offsets.stop - 1, verb, reason)
         self.history.note_repair(self.directory, outcome, path=path, reason=reason, name=self.partition.name, offsets=offsets)
+
+
+def _is_among(found: DamagedRange, others: tuple[DamagedRange, ...]) -> bool:
+    return any(each.start_offset <= found.start_offset and found.end_offset <= each.end_offset for each in others)
 
 
 def _missing_range(offsets: range, reason: str | None) -> DamagedRange:
