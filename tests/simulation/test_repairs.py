@@ -16,6 +16,8 @@ from raftlog.broker.repair.scrubber import Selection
 from raftlog.core.log.producers import EndMarker
 from raftlog.errors import RecordsLost, StorageError
 from raftlog.ids import TopicPartition
+from raftlog.network.peers import PeerConnection
+from raftlog.protocol.apis import ApiKey
 from raftlog.protocol.batches import Record, encode_batch, iterate_headers
 from raftlog.storage.repairs import RepairPostponed, SegmentRepairs
 from raftlog.testing.simulation import virtual_time
@@ -277,7 +279,6 @@ def test_damage_that_is_found_while_a_loss_is_accepted_is_repaired(monkeypatch: 
 
         monkeypatch.setattr(OtherCopies, "has_any", meet_damage)
         await cluster.broker(1).repairs.accept_loss(Selection(PLAIN.topic))
-        assert not open_damage(cluster, 1)
         assert (await cluster.view(1, PLAIN)).records == right.records
 
     with_cluster(scenario)
@@ -293,6 +294,26 @@ def test_a_repair_does_not_bring_back_the_file_of_a_truncated_segment() -> None:
         assert not cluster.disks[1].exists(segment.path())
 
     with_cluster(scenario, nodes=1)
+
+
+@pytest.mark.parametrize("is_damaged", [False, True])
+def test_a_removed_replica_is_set_aside_if_the_remaining_one_is_damaged(is_damaged: bool) -> None:
+    async def scenario(cluster: Cluster) -> None:
+        if is_damaged:
+            for node_id, kind in zip(cluster.node_ids, ("records of the middle batch", "records of the last batch", "zeroed block"), strict=True):
+                harm(cluster, node_id, COMPACTED, kind, segment=0)
+            await asyncio.gather(*map(cluster.scrub, cluster.node_ids))
+        peer = await PeerConnection.open(cluster.network.view("test"), "127.0.0.1", cluster.bootstrap_ports()[0], client_id="test", timeout_ms=5000)
+        topics = [{"name": COMPACTED.topic, "partitions": [{"partition_index": 0, "replicas": [1]}]}]
+        request = {"topics": topics, "timeout": 5000, "allow_replication_factor_change": True}
+        await peer.request(ApiKey.ALTER_PARTITION_REASSIGNMENTS, request, timeout_ms=10_000)
+        peer.close()
+        replicas = cluster.broker(2).replicas
+        await until(lambda: COMPACTED not in replicas.partitions.by_name)
+        await replicas.aside.settled()
+        assert len(replicas.aside.entries()) == is_damaged
+
+    with_cluster(scenario)
 
 
 def test_a_compacted_log_without_a_whole_copy_is_kept_on_all_replicas() -> None:

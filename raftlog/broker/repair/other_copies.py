@@ -205,7 +205,9 @@ class WholeCopy:
                 continue
             # A value may be copied already, while the tombstone after it is gone now.
             if self._purge_count not in (None, response.purge_count):
-                raise RepairPostponed(f"broker {self._node_id} has removed tombstones during the copy")
+                obstacle = f"broker {self._node_id} has removed tombstones during the copy"
+                self._copies.obstacles[self._node_id] = obstacle
+                raise RepairPostponed(obstacle)
             self._purge_count = response.purge_count
             for batch in batches:
                 yield batch

@@ -3,6 +3,7 @@
 replicas.py             all partitions of this broker: append, read, delete. Start here
 set_aside.py            keeps the records that replication would destroy although they may be committed
 cancelled_copies.py     asks a leader whether it has the records of a cancelled move
+dropped_copies.py       asks the remaining replicas whether they are damaged, before a removed one is deleted
 partition.py            one partition: its log, its role and the requests that wait for it
 committed.py            the committed records of one partition, for its coordinator
 roles.py, hosted.py     which partitions this broker leads and follows, from the cluster image

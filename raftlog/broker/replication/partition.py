@@ -95,6 +95,7 @@ class Partition:
         "elections",
         "following",
         "gathered",
+        "has_successor",
         "intake",
         "is_being_added",
         "is_read_checked",
@@ -140,6 +141,7 @@ class Partition:
         self.following: FollowerState | None = FollowerState(leader=-1, leader_epoch=NO_LEADER_EPOCH, partition_epoch=-1, high_watermark=mark)
         self.elections = NO_ELECTIONS
         self.is_being_added = False
+        self.has_successor = False  # A reassignment is adding other replicas.
         self.agreed_epoch = NO_LEADER_EPOCH  # The last leader epoch whose leader is known to have had all records of this log.
         self.divergence: tuple[LeaderEpoch, str] | None = None  # Since when, and why, records are still to be set aside.
         self.rewind_count = 0  # How often records below the high watermark were truncated.
@@ -216,6 +218,7 @@ class Partition:
             return Change.NOTHING
         self.elections = image.elections
         self.is_being_added = node_id in image.adding
+        self.has_successor = bool(image.adding) and not self.is_being_added
         if node_id in image.isr or self.log.log_start_offset == self.log.log_end_offset:
             self.agreed_epoch = image.leader_epoch
         if image.leader_epoch == role.leader_epoch:

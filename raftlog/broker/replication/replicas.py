@@ -127,8 +127,8 @@ class ReplicaManager:
         )
         self._requests = FetchRequests(environment, self._fetch_service, slots_max=settings.max_incremental_fetch_session_cache_slots)
         self.login = PeerLogin(settings, settings.inter_broker_listener_name)  # The login for connections to leaders.
-        self.aside = SetAside(environment, logs, self._hosted, lambda: self._settings, self.login)
         self.replica_reads = ReplicaReads(environment.network, self._hosted, lambda: self._settings, self.login)
+        self.aside = SetAside(environment, logs, self._hosted, lambda: self._settings, self.login, self.replica_reads)
         self._leaders = FollowedLeaders(
             environment, settings, self._hosted, self.login, self._throttles.following, self.aside, self.replica_reads, self.storage_failed
         )

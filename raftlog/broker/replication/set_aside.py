@@ -13,8 +13,10 @@ from typing import Final, NamedTuple
 
 from raftlog.background import OccasionalWork
 from raftlog.broker.replication.cancelled_copies import CancelledCopies, LogEnd
+from raftlog.broker.replication.dropped_copies import DROPPED_REASON, DroppedCopies, DroppedCopy
 from raftlog.broker.replication.hosted import HostedPartitions
 from raftlog.broker.replication.partition import Partition
+from raftlog.broker.replication.replica_reads import ReplicaReads
 from raftlog.config.node import Settings
 from raftlog.config.topic import TopicConfig
 from raftlog.core.metadata.image import MetadataImage
@@ -48,7 +50,13 @@ class SetAside(OccasionalWork):
     """The records that this broker has set aside. Its background work brings renamed logs to disk and describes them."""
 
     def __init__(
-        self, environment: Environment, logs: LogManager, hosted: HostedPartitions, settings: Callable[[], Settings], login: PeerLogin
+        self,
+        environment: Environment,
+        logs: LogManager,
+        hosted: HostedPartitions,
+        settings: Callable[[], Settings],
+        login: PeerLogin,
+        reads: ReplicaReads,
     ) -> None:
         super().__init__(self._complete_all, "describing records that were set aside")
         self._environment = environment
@@ -57,6 +65,7 @@ class SetAside(OccasionalWork):
         self._hosted = hosted
         self._settings = settings
         self._cancelled = CancelledCopies(environment.network, hosted, settings, login)
+        self._dropped = DroppedCopies(hosted, reads)
         self._known: dict[str, Aside] = {}
         self._incomplete: dict[str, Aside] = {}
         self._unfinished_search = True
@@ -185,8 +194,21 @@ class SetAside(OccasionalWork):
         """Delete the log of a replica that this broker no longer hosts, or set it aside."""
         epoch, reason = partition.divergence or (NO_LEADER_EPOCH, None)
         is_due = partition.agreed_epoch <= epoch and partition.topic_id not in self._hosted.image.deletions
-        if not self._keep_unassigned(partition.log, partition.agreed_epoch, reason if is_due else None) and not self._hold_cancelled(partition):
+        if self._keep_unassigned(partition.log, partition.agreed_epoch, reason if is_due else None):
+            return
+        if not self._hold_cancelled(partition) and not self._hold_dropped(partition):
             self._logs.delete(partition.name)
+
+    def _hold_dropped(self, partition: Partition) -> bool:
+        """Keep the log of a replica without a successor until the others have said whether they are damaged."""
+        directory = self._logs.directory_of(partition.name)
+        if directory is None or not self._dropped.must_wait(partition):
+            return False
+        if renamed := self._rename(directory, partition.log, DROPPED_REASON):
+            path, found = renamed
+            self._dropped.copies[path] = DroppedCopy(partition, found)
+            self.wake()
+        return True
 
     def _hold_cancelled(self, partition: Partition) -> bool:
         """Keep the copy of a cancelled move until the only replica shows that it has the records. It may be dead, and not fenced yet."""
@@ -196,7 +218,10 @@ class SetAside(OccasionalWork):
             return False
         end = LogEnd(partition.name, _last_epoch(log), log.log_end_offset)
         if renamed := self._rename(directory, log, "the move of this replica was cancelled, and the only other one did not confirm that it has them"):
-            self._cancelled.copies[renamed[0]] = (end, renamed[1])
+            path, found = renamed
+            self._cancelled.copies[path] = (end, found)
+            if self._dropped.must_wait(partition):
+                self._dropped.copies[path] = DroppedCopy(partition, found)
             self.wake()
         return True
 
@@ -299,9 +324,9 @@ class SetAside(OccasionalWork):
         if self._unfinished_search:
             await self._search()
             self._unfinished_search = False
-        while self._incomplete or self._cancelled.copies:
+        while self._incomplete or self._cancelled.copies or self._dropped.copies:
             if not self._incomplete:
-                await self._judge_cancelled()
+                await (self._judge_cancelled() if self._cancelled.copies else self._judge_dropped())
                 continue
             path, found = self._incomplete.popitem()
             await self._wait_for(path)
@@ -313,8 +338,20 @@ class SetAside(OccasionalWork):
     async def _judge_cancelled(self) -> None:
         needless, kept = await self._cancelled.judge()
         for path, found in kept.items():
+            self._dropped.copies.pop(path, None)
             self._announce(path, found)
+        needless = [path for path in needless if path not in self._dropped.copies]
         await asyncio.gather(*map(self._delete, needless))  # All are renamed at once, so that a stop leaves none that looks set aside.
+
+    async def _judge_dropped(self) -> None:
+        needless = []
+        for path, (partition, found) in list(self._dropped.copies.items()):
+            if await self._dropped.is_needed(partition):
+                self._announce(path, found)
+            else:
+                needless.append(path)
+            del self._dropped.copies[path]
+        await asyncio.gather(*map(self._delete, needless))
 
     async def _wait_for(self, path: str) -> None:
         """Return when a log that was set aside as a whole has its new name."""
@@ -336,7 +373,8 @@ class SetAside(OccasionalWork):
                 directory.fail(error)
                 continue
             for path in paths:
-                if path not in self._known and path not in self._cancelled.copies:
+                is_waiting = path in self._cancelled.copies or path in self._dropped.copies
+                if path not in self._known and not is_waiting:
                     self._adopt(path)
                 await asyncio.sleep(0)
 
