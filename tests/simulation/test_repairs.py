@@ -11,9 +11,15 @@ from collections.abc import Awaitable, Callable
 import pytest
 
 from raftlog.broker.repair import scrubber
+from raftlog.broker.repair.other_copies import OtherCopies
 from raftlog.broker.repair.scrubber import Selection
+from raftlog.core.log.producers import EndMarker
 from raftlog.errors import RecordsLost, StorageError
 from raftlog.ids import TopicPartition
+from raftlog.network.peers import PeerConnection
+from raftlog.protocol.apis import ApiKey
+from raftlog.protocol.batches import Record, encode_batch, iterate_headers
+from raftlog.storage.repairs import RepairPostponed, SegmentRepairs
 from raftlog.testing.simulation import virtual_time
 from tests.simulation.damage.cells import Cell, damage
 from tests.simulation.damage.lived import CLEANING, COMPACTED, PLAIN, SETTINGS, Cluster, lived
@@ -173,6 +179,139 @@ def test_an_accepted_loss_is_no_copy_for_another_replica() -> None:
         await asyncio.sleep(60)
         assert not open_damage(cluster, 1)
         assert open_damage(cluster, 2)
+
+    with_cluster(scenario)
+
+
+def test_a_follower_that_is_stuck_at_the_damage_has_no_copy() -> None:
+    async def scenario(cluster: Cluster) -> None:
+        await cluster.kill(3)
+        for file in cluster.disks[3].list(f"/node-3/{PLAIN}"):
+            if file != "partition.metadata":
+                cluster.disks[3].remove(f"/node-3/{PLAIN}/{file}")
+        for node_id in (1, 2):
+            harm(cluster, node_id, PLAIN, "records of the middle batch")
+        cluster.start(3)
+        await cluster.wait_until_ready()
+        await until(lambda: all(cluster.log(node_id, PLAIN).damage.has_no_copy for node_id in (1, 2)))
+        await asyncio.sleep(40)
+        (found,) = open_damage(cluster, 1)
+        assert cluster.log(3, PLAIN).log_end_offset == found.start_offset
+        assert found.has_no_copy
+
+    with_cluster(scenario)
+
+
+def test_a_compacted_log_is_copied_from_a_replica_with_the_same_accepted_loss() -> None:
+    async def scenario(cluster: Cluster) -> None:
+        for node_id in cluster.node_ids:
+            harm(cluster, node_id, COMPACTED, "records of the last batch", segment=-1)
+        await asyncio.gather(*map(cluster.scrub, cluster.node_ids))
+        for node_id in cluster.node_ids:
+            await cluster.broker(node_id).repairs.accept_loss(Selection(COMPACTED.topic))
+            assert not open_damage(cluster, node_id)
+        right = await cluster.view(1, COMPACTED)
+
+        harm(cluster, 3, COMPACTED, "records of the middle batch", segment=0)
+        assert not (await cluster.scrub(3)).damage
+        assert (await cluster.view(3, COMPACTED)).table == right.table
+
+    with_cluster(scenario)
+
+
+def test_a_commit_marker_that_is_repaired_late_keeps_its_transaction_committed() -> None:
+    async def scenario(cluster: Cluster) -> None:
+        replicas = cluster.broker(1).replicas
+        producer = {"producer_id": 7, "producer_epoch": 0}
+        for node_id in cluster.node_ids:
+            cluster.log(node_id, PLAIN).roll()
+        for committed in (True, False):
+            batch = encode_batch([Record(0, cluster.clocks[1].wall_ms(), b"key", b"value")], **producer, transactional=True)
+            verification = replicas.begin_verification(PLAIN, **producer, first_sequence=-1)
+            await replicas.append_internal(PLAIN, batch, verification=verification)
+            await replicas.append_marker(PLAIN, **producer, marker=EndMarker(committed=committed, coordinator_epoch=0))
+        await until(cluster.is_in_sync)
+        right = await cluster.view(1, PLAIN)
+
+        await cluster.stop(3)
+        for node_id in (1, 2):
+            segment = cluster.log(node_id, PLAIN).segments.active
+            positions = [position for position, _ in iterate_headers(cluster.disks[node_id].read(segment.path()))]
+            segment.file.write_at(positions[1] + 62, (b"damage",))
+        await cluster.scrub(1)
+        cluster.start(3)
+        await cluster.wait_until_ready()
+        await until(lambda: not open_damage(cluster, 1))
+        assert (await cluster.view(1, PLAIN)).records == right.records
+
+    with_cluster(scenario)
+
+
+@pytest.mark.parametrize("place", [0, 1])
+def test_a_segment_that_was_removed_with_its_indexes_gets_its_aborted_transactions_back(place: int) -> None:
+    async def scenario(cluster: Cluster) -> None:
+        stem = cluster.log(3, PLAIN).segments.from_offset(0)[place].path("")
+        await cluster.stop(3)
+        for path in cluster.disk(3):
+            if path.startswith(stem):
+                cluster.disks[3].remove(path)
+        cluster.start(3)
+        await cluster.wait_until_ready()
+        await require_whole(cluster, PLAIN)
+
+    with_cluster(scenario)
+
+
+def test_damage_that_is_found_while_a_loss_is_accepted_is_repaired(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scenario(cluster: Cluster) -> None:
+        for node_id in cluster.node_ids:
+            harm(cluster, node_id, PLAIN, "records of the middle batch")
+        await asyncio.gather(*map(cluster.scrub, cluster.node_ids))
+        await asyncio.sleep(60)
+        right = await cluster.view(1, PLAIN)
+        log = cluster.log(1, PLAIN)
+
+        async def meet_damage(copies: OtherCopies, offsets: range) -> bool:
+            monkeypatch.undo()
+            harm(cluster, 1, PLAIN, "records of the last batch", segment=0)
+            log.suspect(log.log_start_offset, "a reader has met damage")
+            return False
+
+        monkeypatch.setattr(OtherCopies, "has_any", meet_damage)
+        await cluster.broker(1).repairs.accept_loss(Selection(PLAIN.topic))
+        assert (await cluster.view(1, PLAIN)).records == right.records
+
+    with_cluster(scenario)
+
+
+def test_a_repair_does_not_bring_back_the_file_of_a_truncated_segment() -> None:
+    async def scenario(cluster: Cluster) -> None:
+        log = cluster.log(1, PLAIN)
+        segment = log.segments.active
+        log.truncate_to(log.segments.bases[-2])
+        with pytest.raises(RepairPostponed):
+            await SegmentRepairs(log, cluster.disks[1], cluster.clocks[1]).close_segment(segment)
+        assert not cluster.disks[1].exists(segment.path())
+
+    with_cluster(scenario, nodes=1)
+
+
+@pytest.mark.parametrize("is_damaged", [False, True])
+def test_a_removed_replica_is_set_aside_if_the_remaining_one_is_damaged(is_damaged: bool) -> None:
+    async def scenario(cluster: Cluster) -> None:
+        if is_damaged:
+            for node_id, kind in zip(cluster.node_ids, ("records of the middle batch", "records of the last batch", "zeroed block"), strict=True):
+                harm(cluster, node_id, COMPACTED, kind, segment=0)
+            await asyncio.gather(*map(cluster.scrub, cluster.node_ids))
+        peer = await PeerConnection.open(cluster.network.view("test"), "127.0.0.1", cluster.bootstrap_ports()[0], client_id="test", timeout_ms=5000)
+        topics = [{"name": COMPACTED.topic, "partitions": [{"partition_index": 0, "replicas": [1]}]}]
+        request = {"topics": topics, "timeout": 5000, "allow_replication_factor_change": True}
+        await peer.request(ApiKey.ALTER_PARTITION_REASSIGNMENTS, request, timeout_ms=10_000)
+        peer.close()
+        replicas = cluster.broker(2).replicas
+        await until(lambda: COMPACTED not in replicas.partitions.by_name)
+        await replicas.aside.settled()
+        assert len(replicas.aside.entries()) == is_damaged
 
     with_cluster(scenario)
 

@@ -4,7 +4,8 @@
 2. A damaged one is written again with its intact batches. The others come from other copies.
 3. A compacted log takes no single ranges: replicas compact differently, so a mix could bring back a
    deleted key. It is copied whole, from one replica that has no damage.
-4. When the log is whole, its producers and transactions are read again if they may be wrong.
+4. If the producers and transactions may be wrong, they are read again before a repaired segment is
+   opened. While the log still lacks batches, that is repeated after their repair.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final
 
 from raftlog.broker.repair.history import ScrubHistory
@@ -49,22 +50,26 @@ class LogRepair:
     on_confirmed: Callable[[], Awaitable[None]]  # The damage is real: a leader hands over.
     is_caught_up: bool  # The replica is in the ISR, or the partition has no leader to catch up with.
     accepts_loss: bool = False
+    _unreplayed: list[range] = field(default_factory=list)  # Intact offsets that stay closed until the replay.
 
     async def run(self) -> None:
         log = self.log
+        sought = log.damage.ranges
         for segment in log.segments.from_offset(0):
             if log.damage.needs_inspection(log.offsets_of(segment)) and not segment.is_removed:
                 await self._repair_segment(segment)
+        await self._open_after_replay()
         await log.save_damage()
 
         if log.damage.ranges and self._needs_whole_copy:
             await self.on_confirmed()
             await self._copy_whole()
         if log.damage.ranges and self.accepts_loss:
-            await self._accept_rest()
+            await self._accept_rest(sought)
 
         if not log.damage.ranges:
             await self._replay()
+            self._end_replay()
         await log.save_damage()
 
     @property
@@ -100,9 +105,13 @@ class LogRepair:
         if found.problem is None and found.are_epochs_wrong:
             await self._rebuild_epochs()
         if found.problem is None and found.is_aborted_wrong:
-            await self._rebuild_aborted(segment)
+            self._rebuild_aborted(segment)
 
-        log.damage.replace(offsets, (_missing_range(each, reason) for each in missing))
+        replay_offset = log.damage.replay_offset
+        if not missing and replay_offset is not None and replay_offset < offsets.stop:
+            self._unreplayed.append(offsets)  # Its index of aborted transactions may be wrong.
+        else:
+            log.damage.replace(offsets, (_missing_range(each, reason) for each in missing))
         log.damage.keep_within(range(log.log_start_offset, log.log_end_offset))
         if reason and not missing:
             self._report("repaired", segment.base_offset, offsets, reason)
@@ -132,9 +141,8 @@ class LogRepair:
             path = f"{self.log.directory}/{LEADER_EPOCHS}"
             self.history.note_repair(self.directory, "rebuilt", path=path, reason="it did not match the batches", name=self.partition.name)
 
-    async def _rebuild_aborted(self, segment: Segment) -> None:
+    def _rebuild_aborted(self, segment: Segment) -> None:
         self.log.damage.replay_from(segment.base_offset)
-        await self._replay()
         path = segment.path(ABORTED_INDEX_SUFFIX)
         self.history.note_repair(self.directory, "rebuilt", path=path, reason=ABORTED_REASON, name=self.partition.name)
 
@@ -145,18 +153,20 @@ class LogRepair:
         if not self.is_caught_up:
             # The leader may have removed a tombstone that this replica has not fetched yet.
             raise RepairPostponed("the replica has to catch up with its leader first")
+        self._require_damage()
         damage_end = max(found.end_offset for found in log.damage.ranges)
         source = await self.copies.whole_replica(range(log.log_start_offset, max(damage_end, self.partition.high_watermark)))
         if source is None:
             return
 
+        self._require_damage()
         reason = log.damage.ranges[0].reason
         log.roll()
         offsets = range(log.log_start_offset, log.segments.active.base_offset)
         await self._wait_until_committed(offsets.stop)
         # Until the last segment is replaced, the log is a mix of two replicas.
         log.damage.doubt(offsets, COPYING_REASON)
-        how = Replacement(copies=self.copies.only_from(source).pieces, is_copied_whole=True, keeps_original=False)
+        how = Replacement(copies=self.copies.only_from(source).pieces, is_copied_whole=True, unfound=Placeholder.LOST, keeps_original=False)
         offset = offsets.start
         while offset < offsets.stop:
             segment = log.segments.holding(offset)
@@ -167,9 +177,15 @@ class LogRepair:
         await self._replay()
         log.damage.replace(offsets, ())
         log.damage.end_doubt()
+        self._end_replay()
         log.purge_count += 1  # Coordinators that have read a part of the old log begin again.
         await self.directory.forget_cleaned(self.partition.name)
         self._report("repaired", offsets.start, offsets, f"{reason}; the log was copied from broker {source}")
+
+    def _require_damage(self) -> None:
+        """While another broker was asked, the damaged offsets or the whole log may have been deleted."""
+        if not self.log.damage.ranges or self.log.segments.is_abandoned:
+            raise RepairPostponed("the log has changed")
 
     async def _wait_until_committed(self, offset: int) -> None:
         for _ in range(COMMIT_POLLS):
@@ -178,11 +194,12 @@ class LogRepair:
             await asyncio.sleep(COMMIT_POLL_S)
         raise RepairPostponed(f"the records up to offset {offset} are not committed yet")
 
-    async def _accept_rest(self) -> None:
+    async def _accept_rest(self, sought: tuple[DamagedRange, ...]) -> None:
         """Open what no copy has repaired. Missing offsets stay without records, and doubtful ones keep theirs."""
         log = self.log
         given_up = log.damage.ranges
-        how = Replacement(copies=_no_copies, unfound=Placeholder.LOST, keeps_original=False)
+        if not all(_is_among(damaged, sought) for damaged in given_up):
+            raise RepairPostponed("more damage was found, and another replica may have those records")
         for segment in log.segments.from_offset(0):
             offsets = log.offsets_of(segment)
             if not any(found.overlaps(offsets) for found in given_up):
@@ -191,13 +208,28 @@ class LogRepair:
             if found is None:
                 raise RepairPostponed("the log has changed")
             if found.problem is not None or found.missing:
+                how = Replacement(copies=_no_copies, unfound=Placeholder.LOST, keeps_original=found.problem is not None)
                 await self.segments.close_segment(segment)
                 await self.segments.replace(segment, how)
-            log.damage.replace(offsets, ())
-        await self._replay()
+            self._unreplayed.append(offsets)
+        await self._open_after_replay()
         log.damage.end_doubt()
+        self._end_replay()
         for lost in given_up:
             self._report("lost", lost.start_offset, range(lost.start_offset, lost.end_offset), lost.reason)
+
+    async def _open_after_replay(self) -> None:
+        if not self._unreplayed:
+            return
+        await self._replay()
+        while self._unreplayed:
+            self.log.damage.replace(self._unreplayed.pop(), ())
+        self._end_replay()
+
+    def _end_replay(self) -> None:
+        """A replay is final only if the log is whole: a missing batch may be the marker of a transaction."""
+        if not self.log.damage.ranges:
+            self.log.damage.replay_offset = None
 
     async def _replay(self) -> None:
         log = self.log
@@ -205,13 +237,16 @@ class LogRepair:
             return
         if not await log.replay_from(log.damage.replay_offset):
             raise RepairPostponed("the log has changed")
-        log.damage.replay_offset = None
 
     def _report(self, outcome: Outcome, offset: int, offsets: range, reason: str) -> None:
         path = self.log.segments.holding(offset).path()
         verb = "are repaired" if outcome == "repaired" else "are given up, at the operator's request"
         logger.warning("%s: offsets %d to %d %s: %s", self.partition.name, offsets.start, offsets.stop - 1, verb, reason)
         self.history.note_repair(self.directory, outcome, path=path, reason=reason, name=self.partition.name, offsets=offsets)
+
+
+def _is_among(found: DamagedRange, others: tuple[DamagedRange, ...]) -> bool:
+    return any(each.start_offset <= found.start_offset and found.end_offset <= each.end_offset for each in others)
 
 
 def _missing_range(offsets: range, reason: str | None) -> DamagedRange:
