@@ -12,9 +12,11 @@ from typing import Any
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
+from confluent_kafka.schema_registry import SchemaRegistryClient
 
 from raftlog import Admin, ClientError
 from raftlog.records.codec import Codec
+from raftlog.testing import Cluster
 from tests.in_process import run_here
 from tests.seeds import seeds
 from tests.tables.evolving_schemas import Avro, Dialect, Fields, JsonSchema, Protobuf, meaning_of
@@ -100,3 +102,47 @@ def test_aliases_and_defaults_stay_on_the_fast_path(
         admin.produce(topic, [value], registry="local", schema=schema)
     monkeypatch.delattr(Codec, "decode")
     assert fields_of(read(topic)).to_pydict() == {"c": [1, 2], "d": [[("k", 1)], []], "b": ["x", None]}
+
+
+def record(name: str, *fields: dict[str, Any]) -> dict[str, Any]:
+    return {"type": "record", "name": name, "fields": list(fields)}
+
+
+@pytest.fixture
+def columns_of(topic_with: Callable[..., str], cluster: Cluster, admin: Admin, tmp_path: Path) -> Callable[..., dict[str, Any]]:
+    """Send one value with each schema to a subject without compatibility, and read them."""
+
+    def send_and_read(suffix: str, *versions: tuple[str, str]) -> dict[str, Any]:
+        topic, schema = topic_with(), tmp_path / f"row.{suffix}"
+        with SchemaRegistryClient({"url": cluster.schema_registry_url}) as registry:
+            registry.set_compatibility(f"{topic}-value", "NONE")
+        for text, value in versions:
+            schema.write_text(text)
+            admin.produce(topic, [value], registry="local", schema=schema)
+        return dict(fields_of(read(topic)).to_pydict())
+
+    return send_and_read
+
+
+def test_another_event_lends_no_defaults(columns_of: Callable[..., dict[str, Any]]) -> None:
+    number, carrier = {"name": "id", "type": "int"}, {"name": "carrier", "type": "string", "default": "UPS"}
+    count = {"name": "count", "type": "int", "default": 1}
+    schemas = [record("Created", number), record("Created", number, count), record("Shipped", number, carrier)]
+    found = columns_of("avsc", *((json.dumps(schema), '{"id": 7}') for schema in schemas))
+    assert (found["carrier"], found["count"]) == ([None, None, "UPS"], [1, 1, None])
+
+
+def test_a_record_in_two_places_changes_in_each(columns_of: Callable[..., dict[str, Any]]) -> None:
+    before = record("Address", {"name": "street", "type": "string"})
+    after = record("Address", {"name": "road", "type": "string", "aliases": ["street"]})
+    first = record("Row", {"name": "work", "type": before}, {"name": "home", "type": "Address"})
+    second = record("Row", {"name": "home", "type": after})
+    old_value = '{"work": {"street": "a"}, "home": {"street": "b"}}'
+    found = columns_of("avsc", (json.dumps(first), old_value), (json.dumps(second), '{"home": {"road": "c"}}'))
+    assert found == {"home": [{"road": "b"}, {"road": "c"}], "work": [{"street": "a"}, None]}
+
+
+def test_a_number_for_another_encoding_is_no_renaming(columns_of: Callable[..., dict[str, Any]]) -> None:
+    first, second = (f'syntax = "proto3"; message Row {{ {field} = 1; }}' for field in ("string name", "int64 count"))
+    found = columns_of("proto", (first, '{"name": "tea"}'), (second, '{"count": 2}'))
+    assert found == {"count": [0, 2], "name": ["tea", None]}

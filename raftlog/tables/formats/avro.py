@@ -62,9 +62,7 @@ class Later(NamedTuple):
         """Return the types that read a record, a list or a map. Each may be a branch of a union."""
         found: list[AvroType] = []
         for version in self.versions:
-            readers = [each for each in version.branches or [version] if each.kind == avro.kind]
-            if len(readers) > 1:
-                readers = [each for each in readers if each.short_name == avro.short_name or avro.name in each.aliases]
+            readers = _readers(avro, version)
             if not readers:
                 return Later(tuple(found))
             avro = readers[0]
@@ -75,16 +73,35 @@ class Later(NamedTuple):
         return self._replace(versions=tuple(version.items for version in self.versions))
 
 
+def _readers(avro: AvroType, later: AvroType) -> list[AvroType]:
+    """Return the branches of a later type that read this one. A record needs its name or an alias."""
+    alike = (each for each in later.branches or [later] if each.kind == avro.kind)
+    return [each for each in alike if each.short_name == avro.short_name or avro.name in each.aliases]
+
+
+def _versions_of(root: AvroType, later: Sequence[AvroType]) -> tuple[AvroType, ...]:
+    """Leave out other kinds of events, which a subject without compatibility may have in between."""
+    if root.kind != "record":
+        return tuple(later)
+    found = []
+    for version in later:
+        if readers := _readers(root, version):
+            root = readers[0]
+            found.append(version)
+    return tuple(found)
+
+
 class AvroShapes:
     """The shape of one schema. `later` has the roots of the later versions, the oldest first."""
 
     def __init__(self, root: AvroType, known: Types, later: Sequence[AvroType] = ()) -> None:
         self.known = known
-        self.changes: dict[AvroType, Changes] = {}  # By record.
+        self.changes: dict[AvroType, Changes | None] = {}  # By record. None if its places differ.
         self._fields_left = self._other_fields_left = FIELDS_MAX
         self._is_in_union = False
         self._by_name: dict[AvroType, dict[str, AvroField]] = {}
-        self.root = self._shape(root, (), Later(tuple(later), is_newest=bool(later)))
+        versions = _versions_of(root, later)
+        self.root = self._shape(root, (), Later(versions, is_newest=bool(versions)))
 
     def _shape(self, avro: AvroType, outer: tuple[AvroType, ...], later: Later) -> Shape:
         if avro.kind in SIMPLE:
@@ -144,7 +161,11 @@ class AvroShapes:
         names = set(kept.values())
         added = [field for field in later.versions[-1].fields if field.name not in names] if later.is_newest else []
         defaults = {field.name: default for field in added if (default := self._default(field, outer))}
-        return self.changes.setdefault(avro, Changes.of(kept, removed, defaults)).shape(shapes)
+        changes = Changes.of(kept, removed, defaults)
+        known = self.changes.setdefault(avro, changes)
+        if known is None or not changes.is_like(known):
+            self.changes[avro] = None
+        return changes.shape(shapes)
 
     def _successors(self, field: AvroField, later: Later) -> list[AvroField]:
         """Return the fields that read this one in the later versions, until one has removed it."""

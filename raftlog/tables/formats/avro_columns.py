@@ -76,9 +76,10 @@ def _constant(default: Default, target: Type) -> Read:
 
 def _record(avro: AvroType, target: Type, shapes: AvroShapes) -> Read:
     wanted, storage = fields_of(target), stored(target)
-    if avro not in shapes.changes:
+    changes = shapes.changes.get(avro)
+    if changes is None:
         raise Unsupported
-    names, defaults = shapes.changes[avro]
+    names, defaults = changes
     if not wanted.keys() >= {*names.values(), *defaults}:
         raise Unsupported
     readers = {names[field.name]: reader_of(field.type, wanted[names[field.name]], shapes) for field in avro.fields}

@@ -46,6 +46,11 @@ class Changes(NamedTuple):
             taken.add(last)
         return cls(names, {name: default for name, default in defaults.items() if name not in taken})
 
+    def is_like(self, other: Changes) -> bool:
+        """True if both give the same names and defaults. The functions in their shapes may differ."""
+        own, others = ({name: (each.shape.type, each.value) for name, each in changes.defaults.items()} for changes in (self, other))
+        return self.names == other.names and own == others
+
     def shape(self, fields: Mapping[str, Shape]) -> Shape:
         """Return the shape of the record, from those of its own fields."""
         names = {old: new for old, new in self.names.items() if old != new}

@@ -47,6 +47,14 @@ WELL_KNOWN: Final = {
     "FieldMask": json_shape(pa.string()),
 }
 VARINTS: Final = ("int32", "int64", "uint32", "uint64", "bool")  # An enum can replace these, and they an enum.
+# The types of one group read each other's bytes.
+ENCODED_ALIKE: Final = (
+    {*VARINTS, "enum"},
+    {"sint32", "sint64"},
+    {"fixed32", "sfixed32"},
+    {"fixed64", "sfixed64"},
+    {"string", "bytes"},
+)
 
 
 class Later(NamedTuple):
@@ -117,8 +125,17 @@ def _successors(field: Field, versions: Sequence[Message]) -> list[Field]:
     for message in versions:
         if field.number not in message.by_number:
             break
-        found.append(message.by_number[field.number])
+        successor = message.by_number[field.number]
+        if successor.name != field.name and not _reads(successor, field):
+            break  # Another field has got the number.
+        field = successor
+        found.append(field)
     return found
+
+
+def _reads(newer: Field, older: Field) -> bool:
+    kinds = {newer.kind, older.kind}
+    return len(kinds) == 1 or any(kinds <= group for group in ENCODED_ALIKE)
 
 
 def _simple_shape(field: Field, newest: Field) -> Shape:
