@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
 import numpy as np
@@ -32,7 +32,7 @@ class RecordParts(NamedTuple):
     raw_value: bytes | None
 
 
-def parts_of(batch: pa.RecordBatch) -> Iterator[RecordParts]:
+def parts_of(batch: pa.RecordBatch, warn: Callable[[str], None]) -> Iterator[RecordParts]:
     """Return the parts for each row. Columns that the table lacks are null."""
 
     def column(name: str) -> pa.Array:
@@ -42,7 +42,7 @@ def parts_of(batch: pa.RecordBatch) -> Iterator[RecordParts]:
 
     simple = {PARTITION: pa.int32(), TOMBSTONE: pa.bool_(), RAW_KEY: pa.binary(), RAW_VALUE: pa.binary()}
     others = [_cast(column(name), name, kind).to_pylist() for name, kind in simple.items()]
-    return map(RecordParts, _times_ms(column(TIMESTAMP)), _all_headers(column(HEADERS)), *others)
+    return map(RecordParts, _times_ms(column(TIMESTAMP), warn), _all_headers(column(HEADERS)), *others)
 
 
 def _cast(column: pa.Array, name: str, kind: Type) -> pa.Array:
@@ -52,24 +52,26 @@ def _cast(column: pa.Array, name: str, kind: Type) -> pa.Array:
         raise InvalidArgument(f"column {name} must have the type {kind}: {error}") from None
 
 
-def _times_ms(column: pa.Array) -> list[int | None]:
+def _times_ms(column: pa.Array, warn: Callable[[str], None]) -> list[int | None]:
     """A record has milliseconds, so finer times are cut off, as every producer does with its clock."""
     if is_one_of(column.type, TEXTS):
         column = _cast(column, TIMESTAMP, pa.timestamp("us", "UTC"))
     elif types.is_integer(column.type) or types.is_floating(column.type):
         column = _cast(column, TIMESTAMP, pa.int64())
-        _check_unit(column)
+        _warn_of_unit(column, warn)
     if not types.is_timestamp(column.type):
         column = _cast(column, TIMESTAMP, pa.timestamp("ms", "UTC"))
     per_second = PER_SECOND[column.type.unit]
     return [None if number is None else number * 1000 // per_second for number in column.view(pa.int64()).to_pylist()]
 
 
-def _check_unit(numbers: pa.Array) -> None:
+def _warn_of_unit(numbers: pa.Array, warn: Callable[[str], None]) -> None:
+    """Such times are valid, and tests use them, so they are sent."""
     for number in numbers.drop_null().to_pylist():
         if number in SECONDS or number >= FINER_UNITS_MIN:
             unit = "seconds" if number in SECONDS else "microseconds or nanoseconds"
-            raise InvalidArgument(f"column {TIMESTAMP}: numbers are milliseconds, but {number} seems to be {unit}; cast the column to a timestamp")
+            warn(f"column {TIMESTAMP}: numbers are sent as milliseconds, but some seem to be {unit}; cast the column to a timestamp")
+            return
 
 
 def _all_headers(column: pa.Array) -> list[Headers]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
-from functools import partial
+from functools import cache, partial
 from itertools import chain, islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -108,15 +108,18 @@ class Rows:
         """Return records whose values are JSON. Raises InvalidArgument, and the iterator raises ClientError."""
         self._check_types(has_extensions=values is not None and values.chosen.target.frame is not None)
         steps = (batch.slice(start, ROWS_PER_STEP) for batch in self.stream for start in range(0, len(batch), ROWS_PER_STEP))
-        return (record for batch in steps for record in self._records_of(batch, keys, values))
+        warn_once = cache(self.warn)
+        return (record for batch in steps for record in self._records_of(batch, keys, values, warn_once))
 
-    def _records_of(self, batch: pa.RecordBatch, key_versions: Versions | None, versions: Versions | None) -> Iterator[Record]:
+    def _records_of(
+        self, batch: pa.RecordBatch, key_versions: Versions | None, versions: Versions | None, warn: Callable[[str], None]
+    ) -> Iterator[Record]:
         values = RowForms(versions, lambda target: target.values(batch, self.stream.schema))
         keys = RowForms(key_versions, partial(self._keys, batch))
         own_keys = self._own_keys(batch, keys, key_versions)
         has_other_forms = any(each is not None and each.has_other_forms for each in (key_versions, versions))
         forms = {"key": keys, "value": values}
-        for row, parts in enumerate(parts_of(batch)):
+        for row, parts in enumerate(parts_of(batch, warn)):
             key = keys.texts.rows[row]
             record = self._record_of(key, values.texts.rows[row], parts, is_own_key=key == own_keys[row])
             yield record._replace(other_forms=partial(_other_forms, forms, row)) if has_other_forms else record

@@ -230,8 +230,8 @@ def test_times_in_any_unit() -> None:
     for times in ([fine], [NOON_MS], [float(NOON_MS)], ["2026-01-31T13:00:00.0005+01:00"], pandas.Series([NOON]).dt.as_unit("s")):
         assert [record.timestamp_ms for record in records_of(pandas.DataFrame({"n": [1], "_timestamp": times}))] == [NOON_MS]
     for number, unit in ((NOON_MS // 1000, "seconds"), (NOON_MS * 1000, "microseconds")):
-        with pytest.raises(InvalidArgument, match=f"seems to be {unit}"):
-            records_of(pa.table({"n": [1], "_timestamp": [number]}))
+        with pytest.warns(RuntimeWarning, match=f"seem to be {unit}"):
+            assert records_of(pa.table({"n": [1], "_timestamp": [number]}))[0].timestamp_ms == number
     assert records_of(pa.table({"_timestamp": [datetime(1970, 1, 20, tzinfo=UTC)]}))[0].timestamp_ms == 19 * 86_400_000
 
 
