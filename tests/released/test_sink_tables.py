@@ -30,6 +30,17 @@ SECOND_LAYOUT = Layout(Fields(), SECOND_FIELDS, True, (PartitionField("_timestam
 STATES = {"sink-1": STATE, "sink-2": STATE._replace(layout=SECOND_LAYOUT, repaired_count=1)}
 
 
+def test_a_table_keeps_its_version_until_it_needs_a_later_one() -> None:
+    stored = json.loads((Path(__file__).with_name("sink-1") / "iceberg.json").read_bytes())
+    first, written = json.loads(stored["raftlog.columns"]), json.loads(LAYOUT.text())
+    assert (written["version"], written.keys(), written["values"].keys()) == (1, first.keys(), first["values"].keys())
+    assert Layout.parse(LAYOUT.text()) == LAYOUT
+    later = [Fields(pa.struct([SECOND_VALUES.field(name)])) for name in ("mixed", "empty")]
+    later.append(Fields(VALUES, declared=(("n",),)))
+    for layout in (SECOND_LAYOUT, LAYOUT._replace(may_widen=True), *(LAYOUT._replace(values=each) for each in later)):
+        assert json.loads(layout.text())["version"] == 2
+
+
 @pytest.mark.parametrize("name", STATES)
 def test_a_sink_finds_its_offsets_and_columns(name: str, tmp_path: Path) -> None:
     stored, state = Path(__file__).with_name(name), STATES[name]

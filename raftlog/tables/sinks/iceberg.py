@@ -232,7 +232,9 @@ class IcebergStore(Store):
     def _set_state(self, transaction: Any, state: State, last_row: Row | None) -> dict[str, str]:
         """Set the properties of the table. Return those of the snapshot that must follow."""
         offsets, sequence_number = self._offsets_of(state, last_row), transaction.table_metadata.next_sequence_number()
-        transaction.set_properties(offsets | {LAYOUT_PROPERTY: state.layout.text(), SEQUENCE_PROPERTY: str(sequence_number)})
+        # An earlier release would drop the number of repaired records from the offsets.
+        layout = state.layout.text(needs_newest_version=state.repaired_count > 0)
+        transaction.set_properties(offsets | {LAYOUT_PROPERTY: layout, SEQUENCE_PROPERTY: str(sequence_number)})
         return offsets
 
     def _rewrite(self, state: State, convert: Callable[[pa.Table], pa.Table]) -> None:

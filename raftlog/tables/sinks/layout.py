@@ -21,7 +21,7 @@ from raftlog.records.declared_types import Place as Place
 
 from ..columns import HEADERS, KEY
 from ..declared import Declared
-from ..formats.places import type_at, with_type_at
+from ..formats.places import simple_types, type_at, with_type_at
 from ..formats.types import (
     DECIMAL_DIGITS_MAX,
     FIELDS_MAX,
@@ -58,6 +58,11 @@ class Fields(NamedTuple):
     def is_structured(self) -> bool:
         """True if earlier records have decided that these are not text or bytes."""
         return not self.is_whole and self != Fields()
+
+    @property
+    def fits_first_version(self) -> bool:
+        has_new_types = any(kind == MIXED or (kind == UNKNOWN and len(place) > 1) for place, kind in simple_types(self.type))
+        return not has_new_types and not self.declared and self.schema is None
 
     def grown_in_order(self, survey: Survey, raw: pa.RecordBatch, *, joins_names: bool) -> Fields:
         """Return the fields as `grown` does. If the new fields of these records reach a limit, those of the earlier ones come first."""
@@ -128,11 +133,22 @@ class Layout(NamedTuple):
             keys = (TEXT_KEYS if keys == Fields() else keys).declaring(declared.of_keys())
         return self._replace(keys=keys, values=self.values.declaring(declared.of_values()))
 
-    def text(self) -> str:
-        """Return the text for a property of the table. The types are a schema in Arrow's IPC format."""
+    @property
+    def fits_first_version(self) -> bool:
+        """True if earlier releases can add to the table. They need a type for the keys of a main table."""
+        has_only_fields = self == Layout(self.keys, self.values)
+        has_keys = self.keys != Fields() or self == Layout()
+        return has_only_fields and has_keys and self.keys.fits_first_version and self.values.fits_first_version
+
+    def text(self, *, needs_newest_version: bool = False) -> str:
+        """Return the text for a property of the table, in the oldest version that holds it.
+
+        The types are a schema in Arrow's IPC format.
+        """
         keys, values = (part._asdict() | {"type": _text_of(part.type)} for part in (self.keys, self.values))
-        if self == Layout():  # Earlier releases can add to a table of bad records.
-            return json.dumps({"version": 1, **{part: {name: keys[name] for name in FIRST_FIELDS} for part in ("keys", "values")}})
+        if self.fits_first_version and not needs_newest_version:
+            keys, values = ({name: part[name] for name in FIRST_FIELDS} for part in (keys, values))
+            return json.dumps({"version": 1, "keys": keys, "values": values})
         return json.dumps({"version": VERSION, **self._asdict(), "keys": keys, "values": values})
 
     @classmethod
