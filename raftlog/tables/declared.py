@@ -12,12 +12,12 @@ from pyarrow import types
 
 from raftlog.client.errors import InvalidArgument
 from raftlog.records.codec import Schema, format_of
-from raftlog.records.declared_types import FORMS, SUBJECT, ColumnType, Declaration, Place, parse_declaration, parse_place, parse_type
+from raftlog.records.declared_types import FORMS, ITEM, SUBJECT, ColumnType, Declaration, Place, parse_declaration, parse_place, parse_type
 from raftlog.records.formats.problems import Mismatch
 from raftlog.text.shell import shell_command
 
 from .columns import KEY, OF_RECORD
-from .formats.places import Places, parts_of, simple_types, type_at, with_type_at
+from .formats.places import Places, covers, parts_of, simple_types, type_at, with_type_at
 from .formats.types import DECIMAL_DIGITS_MAX, JSON, NO_FIELDS, UNKNOWN, VALUE, Type, fields_of
 from .origin import shape_of
 
@@ -60,6 +60,7 @@ class Wanted:
     declaration: Declaration = field(default_factory=Declaration)
     option: Callable[[str], str] = as_option_of_sql
     arrow_columns: Mapping[Place, Type] = field(default_factory=dict)
+    json_names: frozenset[str] = frozenset()  # A query uses the fields with these names as JSON.
 
     def resolve(self, find_registry: Callable[[], SchemaRegistry | None]) -> Declared:
         """Raises ClientError."""
@@ -69,7 +70,7 @@ class Wanted:
             if place[0] in OF_RECORD and place[0] != KEY:
                 raise InvalidArgument(f"{place[0]} is a column of every topic; only {KEY} and the fields of values have declared types")
         schema = self.declaration.schema(find_registry)
-        return Declared(columns, schema, NO_FIELDS if schema is None else _fields_of(schema))
+        return Declared(columns, schema, NO_FIELDS if schema is None else _fields_of(schema), self.json_names)
 
 
 @dataclass(frozen=True)
@@ -79,6 +80,7 @@ class Declared:
     columns: Mapping[Place, Type] = field(default_factory=dict)
     schema: Schema | None = None
     schema_fields: Type = NO_FIELDS
+    json_names: frozenset[str] = frozenset()
 
     def of_values(self) -> Declared:
         return replace(self, columns={place: kind for place, kind in self.columns.items() if place[0] != KEY})
@@ -95,6 +97,11 @@ class Declared:
     def has_fields(self) -> bool:
         """True if the values can't be text or bytes."""
         return self.schema is not None or any(place != (VALUE,) for place in self.columns)
+
+    def is_used_as_json(self, place: Place) -> bool:
+        """True if a query takes this field for JSON, and no type is declared for it."""
+        names = [step for step in place if step != ITEM]
+        return bool(names) and names[-1].lower() in self.json_names and not covers(self.places, place)
 
     def over(self, fields: Type) -> Type:
         """Return these fields with the declared types. Those that they lack are added."""

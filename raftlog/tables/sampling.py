@@ -205,6 +205,7 @@ class Survey:
         if whole is not None:
             return decoder(self._declared.over(whole), is_whole=True)
         self._warn_of_misspelt(found, warn)
+        found = self._with_json_for_query(found, warn)
         kinds = [kind for schema_id in self._schemas for kind in self._types_of(schema_id)]
         has_fields = self._objects > 0 or any(map(origin.is_spread, kinds)) or self._declared.over(NO_FIELDS).names not in ([], [VALUE])
         # Most fields that are nearly always null have text, and JSON would put it in quotes.
@@ -232,6 +233,15 @@ class Survey:
             if place and type_at(kind, place) != UNKNOWN:
                 problem = f"{text_of_place(place)} is a decimal of Kafka Connect, and is compared as bytes"
                 warn(f"{self._topic}: {problem}; {option(declaration_of(place, ROOMY_DECIMAL))} makes it a number")
+
+    def _with_json_for_query(self, found: Type, warn: Callable[[str], None]) -> Type:
+        """A query that takes a field of no single type for JSON gets all its values as JSON."""
+        for place, kind in list(simple_types(found)) if self._declared.json_names else ():
+            is_open = kind in (UNKNOWN, MIXED) or (kind != JSON and self._json.has_several_types(place))
+            if is_open and self._declared.is_used_as_json(place):
+                found = with_type_at(found, place, JSON)
+                warn(f"{self._topic}: {text_of_place(place)} is JSON, in which text has quotes, because the query uses it as JSON")
+        return found
 
     def _with_mixed_resolved(self, kind: Type, option: Callable[[str], str] | None, warn: Callable[[str], None], *, is_for_sql: bool) -> Type:
         """SQL gets text where there are also other values. `read` must keep their types, so that `write` can restore them."""

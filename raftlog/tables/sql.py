@@ -89,8 +89,10 @@ def query(
             if unused := set(latest) - set(topics if is_one_of_several else names):
                 raise InvalidArgument(f"the latest records of {min(unused)!r} are wanted, but the query reads no such topic")
             wanted = wanted_by_topic(types, read=names, topics=topics)
+            json_names = sql_text.names_used_as_json(sql_text.tokens_of(text))
             for topic in [client.find(name) for name in names]:
-                table = client.open(topic, scans, registry=registry, sample=sample, wanted=wanted[topic.name], is_for_sql=True)
+                of_topic = replace(wanted[topic.name], json_names=json_names)
+                table = client.open(topic, scans, registry=registry, sample=sample, wanted=of_topic, is_for_sql=True)
                 database.register(topic.name, TopicDataset(table, scans, is_latest=topic.name in latest))
                 scans.is_sampled |= count_of(topic.offsets) > sample
             result = thread.compute(lambda: database.sql(text))

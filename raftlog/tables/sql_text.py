@@ -23,6 +23,7 @@ HEADER_MACRO: Final = f"""
 """
 HEADER_CALL: Final = re.compile(rf"{HEADER_FUNCTION}\(([^,]+), ('(?:[^']|'')*')\)")
 INDEX: Final = re.compile(r"'\s*[+-]?[0-9]+(\.[0-9]*)?\s*'")  # DuckDB takes such a string for a place in the list.
+JSON_FUNCTION: Final = re.compile(r"json_(extract\w*|value|type|keys|exists|contains|structure|array_length|transform\w*|each|tree)|from_json\w*")
 BEFORE_TABLE: Final = ("describe", "desc", "summarize", "show", "table")  # DuckDB's parser does not say where the name after these is.
 
 
@@ -112,6 +113,25 @@ def header_edits(tokens: Sequence[Token]) -> list[Edit]:
             edits.append(Edit(tokens[first].start, tokens[first].start, f" {HEADER_FUNCTION}("))
             edits.append(Edit(opening.start, closing.end, f", {name.text})"))
     return edits
+
+
+def names_used_as_json(tokens: Sequence[Token]) -> frozenset[str]:
+    """Return the fields that a query gives to an operator or a function for JSON, in lower case."""
+    names = set()
+    for place in range(1, len(tokens) - 1):
+        token, following = tokens[place : place + 2]
+        has_path = following.is_string or following.text.isdecimal()  # `->` may also be a lambda.
+        if token.text == "->>" or (token.text == "->" and has_path):
+            last = place - 1
+            while last >= 3 and tokens[last].text == "]":
+                last -= 3
+            names.add(tokens[last].name.lower())
+        elif token.text == "(" and JSON_FUNCTION.fullmatch(tokens[place - 1].text.lower()):
+            last = place + 1
+            while last + 2 < len(tokens) and tokens[last + 1].text == ".":
+                last += 2
+            names.add(tokens[last].name.lower())
+    return frozenset(names)
 
 
 def as_written(column: str) -> str:

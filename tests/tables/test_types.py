@@ -97,6 +97,16 @@ def test_unions_keep_numbers_and_text(avro_topic: Callable[..., str]) -> None:
         assert read(mixed)["x"].to_pylist() == ['"tea"', "7"]
 
 
+def test_a_query_for_json_gets_json(topic_with: TopicWith, avro_topic: Callable[..., str]) -> None:
+    union = avro_topic(["null", "string", "long"], "tea", 7)
+    assert sql(f"select x ->> '$' from {union}")[0] == ["tea", "7"]
+    assert sql(f"select json_type(t.x) from {union} t")[0] == ["VARCHAR", "UBIGINT"]
+    assert sql(f"select x[1]->>'$' from {topic_with(*objects('x', [1], ['n/a'], [2]))}")[0] == ["1", "n/a", "2"]
+    rare = topic_with(*objects("x", None, {"a": 1}, None))
+    assert sql(f"select count(X -> 'a') from {rare}", "--sample", "2")[0] == [1]
+    assert sql(f"""select x ->> 'a' from {topic_with(*objects("x", '{"a": "text"}'))}""") == (["text"], "")
+
+
 @pytest.mark.parametrize("name", ["timestamp-millis", "local-timestamp-millis", "timestamp-micros", "timestamp-nanos", "date"])
 def test_an_extreme_time_fails_no_query(name: str, avro_topic: Callable[..., str]) -> None:
     bits = 31 if name == "date" else 63

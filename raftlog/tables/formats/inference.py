@@ -15,6 +15,7 @@ import pyarrow as pa
 from msgspec import Raw
 from pyarrow import types
 
+from raftlog.records.declared_types import ITEM, Place
 from raftlog.records.formats.problems import Mismatch
 from raftlog.records.formats.values import NOT_FINITE_NAMES, decimal_of
 
@@ -109,6 +110,13 @@ class Guess:
         if declared != UNKNOWN or not forms:
             return declared
         return self._type_of_most()
+
+    def has_several_types(self, place: Place) -> bool:
+        """True if a field has values of more than one of JSON's types."""
+        if not place:
+            return len({int if form is Raw else form for form in self._forms}) > 1
+        inner = self._item if place[0] == ITEM else self._fields.get(place[0])
+        return inner is not None and inner.has_several_types(place[1:])
 
     def _type_of_most(self) -> Type:
         forms = self._forms
