@@ -20,6 +20,7 @@ from raftlog import Admin, Record
 from raftlog.tables.sinks import sink as sinks
 from raftlog.tables.sinks.delta import DeltaStore
 from raftlog.tables.sinks.layout import Layout
+from raftlog.tables.sinks.partitions import parse_partitions, unfit_for_partitions
 from raftlog.testing import Cluster
 from tests.tables.lakes import Lake
 from tests.tables.sink_runs import STORES, before_commit, follow, numbered
@@ -97,6 +98,11 @@ def test_a_repair_adds_each_record_once(lake: Lake, with_bad_records: str, admin
     admin.produce(topic, [Record('{"n": "3.5"}', partition=1), Record("worse", partition=1)])
     lake.sink(topic)  # The table remembers the declaration.
     assert (lake.column(), lake.errors.column("_raw_value")) == ([1, 1.5, 2, 2.5, 3.5], [b"text", b"worse"])
+
+
+def test_long_json_fits_no_partition() -> None:
+    rows = pa.record_batch({"k": pa.array(["1", json.dumps("p" * 300), None], pa.json_())})
+    assert unfit_for_partitions(rows, parse_partitions(["k"]), null_texts=()).keys() == {1}
 
 
 def crash() -> None:

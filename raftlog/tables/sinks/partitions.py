@@ -15,6 +15,7 @@ from pyarrow import types
 from raftlog.client.errors import InvalidArgument
 
 from ..columns import TIMESTAMP
+from ..formats.types import JSON
 
 DAY: Final = "day"
 DAY_OF: Final = re.compile(r"day\((.+)\)")
@@ -79,8 +80,8 @@ def days_of(times: pa.ChunkedArray) -> pa.ChunkedArray:
 def unfit_for_partitions(rows: pa.RecordBatch, fields: Sequence[PartitionField], *, null_texts: Sequence[str]) -> dict[int, str]:
     """Return why rows can't be in any partition, by their index. The format would read `null_texts` as null."""
     reasons = {}
-    for name in (field.column for field in fields if types.is_string(rows[field.column].type)):
-        texts = rows[name]
+    for name in (field.column for field in fields if rows[field.column].type in (pa.string(), JSON)):
+        texts = rows[name].cast(pa.string())
         room = NAME_BYTES_MAX - len(quote(name)) - 1
         is_long = pc.greater(pc.binary_length(texts), room // ESCAPE_BYTES)
         is_odd = pc.or_(is_long, pc.is_in(texts, pa.array(null_texts, pa.string())))
