@@ -60,6 +60,24 @@ def test_a_decimal_with_too_many_digits_is_a_number(scale: int, avro_topic: Call
     assert sql(f"select max(x) from {topic}", "--types", "x=double") == ([Decimal("1e40")], "")
 
 
+def test_a_declared_time_checks_the_unit_of_an_avro_number(avro_topic: Callable[..., str]) -> None:
+    topic = avro_topic("long", NOON_MS)
+    found, warning = sql(f"select x from {topic}", "--types", "x=timestamp")
+    assert found == [None]
+    assert "seems to have another unit; --types 'x=timestamp(ms)' would hold it" in warning
+    assert read(topic, types="x=timestamp(ms)")["x"].to_pylist() == [NOON]
+    found, warning = sql(f"select x from {avro_topic('int', 1, 20260131)}", "--types", "x=date")
+    assert found == ["1970-01-02", None]
+    assert "does not seem to count days" in warning
+
+
+def test_bytes_that_are_declared_as_text_must_be_text(avro_topic: Callable[..., str]) -> None:
+    topic = avro_topic("bytes", "\xc3\xa9", "\xe9")
+    found, warning = sql(f"select x from {topic}", "--types", "x=string")
+    assert found == ["é", None]
+    assert "--types x=binary would hold it" in warning
+
+
 def test_a_rare_text_has_no_quotes(topic_with: TopicWith) -> None:
     topic = topic_with(*objects("coupon", None, None, "SAVE10", 7, None, None))
     found, warning = sql(f"select coupon from {topic} where coupon like 'SAVE%'", "--sample", "2")

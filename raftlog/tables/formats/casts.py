@@ -18,6 +18,7 @@ from .simple_values import INT64, Convert, exact_double, fitting, in_unit
 from .types import PER_SECOND, Type, integers_of, is_number
 
 DAY_S: Final = 86_400
+USUAL_DAYS: Final = range(-719_162, 2_932_897)  # From the year 1 to 9999.
 
 
 def cast_for(source: Type, target: Type) -> Convert | None:
@@ -42,6 +43,13 @@ def is_same_time(first: Type, second: Type) -> bool:
     """True for two timestamps, and for two times of day."""
     both = (first, second)
     return all(map(types.is_timestamp, both)) or all(map(types.is_time, both))
+
+
+def days_of(count: int) -> int:
+    """Return a number that is declared as a date. Raises Mismatch, as for 20260131."""
+    if count not in USUAL_DAYS:
+        raise Mismatch(f"{count} is not of type date: it does not seem to count days since 1970")
+    return count
 
 
 def _rescaled(source: Type, target: Type, count: int) -> int:

@@ -12,8 +12,9 @@ from pyarrow import types
 
 from raftlog.records.declared_types import ITEM
 from raftlog.records.formats.problems import Mismatch
+from raftlog.records.formats.values import string_of
 
-from .casts import cast_for
+from .casts import cast_for, days_of
 from .places import Places, within
 from .simple_values import Convert, as_json, as_text, lenient_parser, refuse
 from .types import (
@@ -113,8 +114,21 @@ def converter(source: Shape, target: Type, declared: Places) -> Convert:
     if types.is_list(target):  # A later version has made the field repeated.
         item = converter(source, target.value_type, within(declared, ITEM))
         return lambda value: [item(value)]
-    convert = _simple_converter(source, target)
-    return partial(_either, convert, lenient_parser(target)) if () in declared else convert
+    if () in declared:
+        return _declared_converter(source, target)
+    return _simple_converter(source, target)
+
+
+def _declared_converter(source: Shape, target: Type) -> Convert:
+    """A declared type takes more forms, but the user may be wrong about a unit or an encoding."""
+    parse, lenient = source.parse, lenient_parser(target)
+    if types.is_integer(source.type) and types.is_timestamp(target):
+        return lambda value: lenient(parse(value))
+    if types.is_integer(source.type) and types.is_date(target):
+        return lambda value: days_of(parse(value))
+    if source.type == pa.binary() != target:  # The codec's text of bytes is not their content.
+        return lambda value: lenient(string_of(parse(value)))
+    return partial(_either, _simple_converter(source, target), lenient)
 
 
 def _simple_converter(source: Shape, target: Type) -> Convert:
