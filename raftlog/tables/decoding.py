@@ -134,7 +134,8 @@ class Decoder:
     def _whole(self, rows: np.ndarray, payloads: pa.BinaryArray) -> Piece:
         kind = self.type[0].type
         column, wrong = (payloads, []) if kind == pa.binary() else as_text(payloads)
-        problems = dict.fromkeys(wrong, Mismatch("it is not UTF-8"))
+        not_text = Mismatch("it is not UTF-8")
+        problems: Problems = {row: UnfitValue(not_text, VALUE, payloads[row].as_py()) for row in wrong}
         if kind in (pa.binary(), pa.string()):
             return Piece(rows, struct_of([column], self.type, len(rows)), problems)
         columns, unfit = self._json.of([{VALUE: _json_or_text(text)} for text in column.to_pylist()])  # The type is declared.

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import pyarrow as pa
 import pyarrow.compute as pc
+from msgspec import Raw
 
 from raftlog.records.codec import Part, SchemaId, Unconvertible
 from raftlog.records.conversion import subject_of
@@ -74,7 +75,7 @@ class Survey:
         self._unknown_ids: set[SchemaId] = set()
         self._messages: dict[str, None] = {}  # The Protobuf messages that the sample has.
         self._json, self._times = Guess(), Times()
-        self._count = self._objects = self._framed = 0
+        self._count = self._objects = self._numbers = self._framed = 0
         self._is_text, self._has_asked = True, False
         self.is_structured = False  # Set it before `add` if the records are known not to be text or bytes. Then no majority is needed.
         self.has_text_times = False  # Set it before `add` if each Timestamp of Protobuf is to be a string, which holds them all.
@@ -133,7 +134,9 @@ class Survey:
             if schema_id is not None:
                 self._add_with_schema(schema_id, payloads)
             elif part == "value":
-                objects = [value for value in _decoded(parsed, payloads) if type(value) is dict]
+                values = _decoded(parsed, payloads)
+                objects = [value for value in values if type(value) is dict]
+                self._numbers += sum(type(value) in (int, Raw) for value in values)
                 self._objects += len(objects)
                 self._json.add(objects)
 
@@ -203,6 +206,8 @@ class Survey:
         origin = self._origin if self._schemas else self._origin._replace(codec=None)
         decoder = partial(Decoder, origin, declared=self._declared.places, option=option, is_for_sql=is_for_sql)
         if whole is not None:
+            if is_for_sql and option is not None and not self._declared.columns:
+                self._warn_of_plain_numbers(option, warn)
             return decoder(self._declared.over(whole), is_whole=True)
         self._warn_of_misspelt(found, warn)
         kinds = [kind for schema_id in self._schemas for kind in self._types_of(schema_id)]
@@ -213,6 +218,11 @@ class Survey:
         if is_for_sql and option is not None:
             self._warn_of_decimals(kind, option, warn)
         return decoder(kind, is_whole=False, has_fields=has_fields)
+
+    def _warn_of_plain_numbers(self, option: Callable[[str], str], warn: Callable[[str], None]) -> None:
+        if 2 * self._numbers > self._count:
+            fix = option(declaration_of((VALUE,), pa.float64()))
+            warn(f"{self._topic}: {VALUE} is text, so its numbers are compared as text; {fix} makes numbers")
 
     def _warn_of_misspelt(self, found: Type, warn: Callable[[str], None]) -> None:
         """A declared field that the sample lacks may be a rare one, so only a similar name is a hint."""

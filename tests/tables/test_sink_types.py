@@ -43,6 +43,13 @@ def test_the_first_record_does_not_make_a_table_narrow(lake: Lake, topic_with: T
     assert lake.sink(topic) == []
 
 
+def test_objects_in_a_table_of_text_get_a_warning(lake: Lake, topic_with: TopicWith, admin: Admin) -> None:
+    topic = topic_with("test")
+    assert "JSON objects" not in lake.notes(topic)
+    admin.produce(topic, numbered(1, 2))
+    assert "the values are JSON objects now" in lake.notes(topic)
+
+
 def test_a_table_of_an_earlier_release_keeps_its_types(lake: Lake, topic_with: TopicWith, admin: Admin) -> None:
     topic = topic_with(*numbered(1))
     with pytest.MonkeyPatch.context() as patch:

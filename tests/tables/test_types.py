@@ -78,6 +78,19 @@ def test_bytes_that_are_declared_as_text_must_be_text(avro_topic: Callable[..., 
     assert "--types x=binary would hold it" in warning
 
 
+def test_numbers_do_not_become_text_without_a_word(topic_with: TopicWith) -> None:
+    plain = topic_with("9", "100")
+    assert "--types value=double makes numbers" in sql(f"select max(value) from {plain}")[1]
+    assert sql(f"select max(value) from {plain}", "--types", "value=double") == ([100], "")
+    rare = topic_with(*objects("x", None, None, 9.5, None, None))
+    assert "--types x=double as a number" in sql(f"select max(x) from {rare}", "--sample", "2")[1]
+
+
+def test_a_key_that_is_not_text_names_its_option(topic_with: TopicWith) -> None:
+    topic = topic_with(*(Record("{}", key=key) for key in (b"a", b"a", b"\xff", b"a", b"a")))
+    assert "--types _key=binary would hold it" in sql(f"select _key from {topic}", "--sample", "2")[1]
+
+
 def test_a_rare_text_has_no_quotes(topic_with: TopicWith) -> None:
     topic = topic_with(*objects("coupon", None, None, "SAVE10", 7, None, None))
     found, warning = sql(f"select coupon from {topic} where coupon like 'SAVE%'", "--sample", "2")

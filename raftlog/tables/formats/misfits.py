@@ -49,6 +49,9 @@ def explained(problem: Mismatch, *, columns: Type, schema: Type, option: Callabl
         is_evolved = given != UNKNOWN and needed != current and types.is_timestamp(needed)
     if option is not None:
         reason += f"; {option(declaration_of(place, needed))} would hold it"
+        if current == needed == pa.string() and type(problem.value) in (int, Raw):
+            # The sample may have had only nulls or empty strings in a field of numbers.
+            reason += f" as text, and {option(declaration_of(place, pa.float64()))} as a number"
     misfit = Misfit(reason)
     misfit.place, misfit.value = place, problem.value
     misfit.needed, misfit.is_evolved = needed, is_evolved
@@ -74,6 +77,8 @@ def _type_for_schema(current: Type, given: Type) -> Type:
 
 
 def _type_for_value(current: Type, value: Any) -> Type:
+    if type(value) is bytes:
+        return pa.binary()
     guess = Guess()
     guess.add([value])
     own = guess.type()

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from typing import Final, NamedTuple
 
 import pyarrow as pa
+import pyarrow.compute as pc
 
 from raftlog.client.errors import ClientError
 from raftlog.records.declared_types import text_of_place
@@ -46,6 +47,7 @@ class ColumnChoice:
         self._reader, self._store = reader, store
         self._change, self._commit, self._warn = change, commit, warn
         self._is_grown_up = False
+        self._has_warned_of_objects = False
 
     def create(self, layout: Layout) -> None:
         self._adopt(layout)
@@ -70,6 +72,7 @@ class ColumnChoice:
             return None
         if table is not before:
             rows = table.decoded(raw)
+        self._warn_of_objects(raw)
         misfits = list(self._reader.misfits(raw, rows))
         for _ in range(WIDENINGS_MAX):
             if not self._widen(misfits):
@@ -77,6 +80,17 @@ class ColumnChoice:
             rows = self._reader.table.decoded(raw)
             misfits = list(self._reader.misfits(raw, rows))
         return Fitted(rows, min((each.row for each in misfits if each.misfit.is_evolved), default=None))
+
+    def _warn_of_objects(self, raw: pa.RecordBatch) -> None:
+        """One line of text, sent to try a new topic, may have decided that its table has no fields."""
+        if self._has_warned_of_objects or not self._reader.layout.values.is_whole:
+            return
+        if 2 * pc.starts_with(raw["value"], '{"').true_count > len(raw):
+            self._has_warned_of_objects = True
+            self._warn(
+                f"{self._store.place}: the values are JSON objects now, but the first ones were not, so the table has "
+                "only the column value; to get their fields, fill a new table"
+            )
 
     def _grow(self, growth: Growth) -> None:
         if growth.best == growth.additive or (self._is_young() and self._obstacle(growth.best) is None):
