@@ -22,6 +22,7 @@ from .formats.values import Cell, boolean_of, exact_of, float_of, integer_of, pa
 from .text import Record, Refuse, take_or_raise
 
 DIGITS: Final = re.compile(r"\s*[+-]?[0-9]{1,19}\s*")
+NANOSECONDS: Final = re.compile(r"(?<=:[0-9]{2}\.[0-9]{6})[0-9]{1,3}(?![0-9])")  # The digits after the microseconds.
 TEXT_TYPES: Final = ("string", "binary")
 
 
@@ -106,9 +107,24 @@ def _value_of(cell: Cell, kind: ColumnType) -> Any:
             return Date().shown(Date().stored(cell))
         case "timestamp":
             return _timestamp_of(cell, kind)
-        case "list" | "map":
-            return structure_of(cell, list if kind.name == "list" else dict, kind.name)
+        case "list":
+            items = structure_of(cell, list, kind.name)
+            return [_item_of(item, index, kind) for index, item in enumerate(items)]
+        case "map":
+            entries = structure_of(cell, dict, kind.name)
+            return {name: _item_of(item, name, kind) for name, item in entries.items()}
     return parsed(str(cell))
+
+
+def _item_of(item: Any, step: int | str, container: ColumnType) -> Any:
+    """Convert an item of a list or a map as if it were a cell. Raises Mismatch."""
+    assert container.item is not None
+    if item is None or container.item.name == "json":
+        return item
+    try:
+        return _value_of(Cell(exact_json.text_of(item)), container.item)
+    except Mismatch as problem:
+        raise problem.inside(step) from None
 
 
 def _decimal_of(cell: Cell, kind: ColumnType) -> Raw:
@@ -128,4 +144,11 @@ def _timestamp_of(cell: Cell, kind: ColumnType) -> str | int:
         return logical.shown(int(cell) * 1000)
     if kind.unit == "ns" and DIGITS.fullmatch(cell):
         return int(cell)
-    return logical.shown(logical.stored(cell))
+    if kind.unit == "ns" and (finest := NANOSECONDS.search(cell)):
+        coarse = Cell(cell[: finest.start()] + cell[finest.end() :])
+        seconds, microseconds = divmod(logical.stored(coarse), 10**6)
+        return f"{logical.shown(seconds * 10**6).removesuffix('Z')}.{microseconds:06}{finest[0]}Z"
+    stored = logical.stored(cell)
+    if kind.unit == "s" and stored % 1000:
+        raise Mismatch(f"{quoted(cell)} is not of type timestamp(s): it has a fraction of a second")
+    return logical.shown(stored)

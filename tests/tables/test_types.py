@@ -91,6 +91,16 @@ def test_a_key_that_is_not_text_names_its_option(topic_with: TopicWith) -> None:
     assert "--types _key=binary would hold it" in sql(f"select _key from {topic}", "--sample", "2")[1]
 
 
+def test_csv_checks_items_and_fractions(topic_with: TopicWith, admin: Admin) -> None:
+    topic = topic_with()
+    command = ("produce", topic, "--csv", "--types")
+    assert "'a' is not of type long" in run_here(*command, "x=list<long>", stdin='n,x\na,"[""a""]"\n', status=1)[1]
+    precise = "2026-01-31T12:00:00.000000789Z"
+    assert "has a fraction" in run_here(*command, "x=timestamp(s)", stdin="n,x\na,2026-01-31T12:00:00.5Z\n", status=1)[1]
+    run_here(*command, "x=map<list<long>>,at=timestamp(ns)", stdin=f'x,at\n"{{""a"": [""7"", null]}}",{precise}\n')
+    assert [json.loads(record.value or b"") for record in admin.consume(topic)] == [{"x": {"a": [7, None]}, "at": precise}]
+
+
 def test_a_rare_text_has_no_quotes(topic_with: TopicWith) -> None:
     topic = topic_with(*objects("coupon", None, None, "SAVE10", 7, None, None))
     found, warning = sql(f"select coupon from {topic} where coupon like 'SAVE%'", "--sample", "2")
