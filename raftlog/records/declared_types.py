@@ -45,6 +45,7 @@ _ENTRY: Final = re.compile(rf'(?:{_QUOTED}|\([^()]*+\)|[^,"])++|"')
 _PAIR: Final = re.compile(rf'((?:{_QUOTED}|[^="])++)=(.*)', re.DOTALL)
 _STEP: Final = re.compile(rf'({_QUOTED}|[^."\[\]]++)((?:\[\])*+)(?:\.(?!\Z)|\Z)')
 _PLAIN_NAME: Final = re.compile(r"[\w@$-]+")
+_NOT_IN_NAMES: Final = re.compile(r"[\0\ud800-\udfff]")
 _DECIMAL: Final = re.compile(r"(?:decimal|numeric)\(([0-9]{1,3})(?:,([0-9]{1,3}))?\)")
 _TIMESTAMP: Final = re.compile(r"timestamp(?:\((s|ms|us|ns)\))?")
 _CONTAINER: Final = re.compile(r"(list|map)<(.+)>")
@@ -128,6 +129,10 @@ def parse_place(text: str) -> Place:
             name = name[1:-1].replace('""', '"')
         steps += [name, *[ITEM] * brackets.count(ITEM)]
         at = step.end()
+    if steps.count(ITEM) > NESTING_MAX:
+        raise InvalidArgument(f"{steps[0]} is declared with more than {NESTING_MAX} nested lists")
+    if _NOT_IN_NAMES.search(text):
+        raise InvalidArgument(f"{text!r} names no column: it is not UTF-8, or has a zero byte")
     return tuple(steps)
 
 

@@ -67,6 +67,8 @@ def _read_avro(file: BinaryIO) -> RowFile:
         container = Container(file)
         shape = shape_of(container.schema)
     has_fields = types.is_struct(shape.type)
+    if has_fields and not shape.type.num_fields:
+        raise ClientError(f"{file.name} can't be read as Avro: its records have no fields")
     row_shape = shape if has_fields else struct_shape({VALUE: shape})
     kind = _with_json_unions(container.schema.root, shape.type)
     schema = pa.schema(kind if has_fields else {VALUE: kind})
@@ -76,7 +78,10 @@ def _read_avro(file: BinaryIO) -> RowFile:
         count = 0
         with _reading(file, "Avro"):
             values = (parsed(json_of(value)) for value in container.values())
-            while rows := [shape.parse(value) if has_fields else {VALUE: value} for value in islice(values, READ_ROWS)]:
+            while chunk := list(islice(values, READ_ROWS)):
+                if has_fields and None in chunk:
+                    raise ValueError(f"row {count + chunk.index(None) + 1} is null, and not a record")
+                rows = [shape.parse(value) if has_fields else {VALUE: value} for value in chunk]
                 found, problems = columns.of(rows)
                 if problems:
                     raise ValueError(f"row {count + min(problems) + 1}: {problems[min(problems)]}")

@@ -46,6 +46,17 @@ def table_in(path: Path, kind: str) -> pa.Table:
         return read_rows(file, kind).rows.read_all()
 
 
+@pytest.mark.parametrize(
+    ("schema", "values", "problem"),
+    [(SCHEMA | {"fields": []}, [{}], "have no fields"), (["null", SCHEMA], [ORDERS[0], None], "row 2 is null")],
+)
+def test_avro_values_that_are_no_rows_are_refused(schema: Any, values: list[Any], problem: str, tmp_path: Path) -> None:
+    with (path := tmp_path / "odd.avro").open("wb") as file:
+        fastavro.writer(file, schema, values)
+    with pytest.raises(ClientError, match=problem):
+        table_in(path, AVRO)
+
+
 @pytest.mark.parametrize("codec", ["null", "deflate", "snappy", "bzip2", "xz", "zstandard"])
 def test_each_compression_of_avro_is_read(codec: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def write_zstandard(encoder: Any, block: bytes, level: int | None) -> None:

@@ -101,6 +101,12 @@ def test_csv_checks_items_and_fractions(topic_with: TopicWith, admin: Admin) -> 
     assert [json.loads(record.value or b"") for record in admin.consume(topic)] == [{"x": {"a": [7, None]}, "at": precise}]
 
 
+@pytest.mark.parametrize("name", ["x" + "[]" * 3000, "\udc80", "a\0"], ids=["deep", "bytes", "zero"])
+def test_a_name_that_no_column_can_have_is_refused(name: str) -> None:
+    with pytest.raises(InvalidArgument):
+        parse_place(name)
+
+
 def test_a_rare_text_has_no_quotes(topic_with: TopicWith) -> None:
     topic = topic_with(*objects("coupon", None, None, "SAVE10", 7, None, None))
     found, warning = sql(f"select coupon from {topic} where coupon like 'SAVE%'", "--sample", "2")
