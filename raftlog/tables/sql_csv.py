@@ -5,9 +5,10 @@ from __future__ import annotations
 import csv
 import os
 import re
+from collections import Counter
 from collections.abc import Callable, Iterable, Set
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from raftlog.client.errors import file_error
 from raftlog.records.input import lines_from, opened
@@ -21,6 +22,16 @@ from .sql_text import quoted_name, quoted_string
 CSV_NAME: Final = re.compile(r"(?i).+\.[ct]sv(\.(gz|zst|xz|bz2|lz4|zip))?")
 UNNAMED: Final = "column0"  # DuckDB's name for a first column without one, such as the index of pandas.
 PLAIN_CSV: Final = """header = false, delim = ',', quote = '"', escape = '"', comment = '', skip = 0, sample_size = -1"""
+# A number as people write it, also with a currency or a decimal comma. Leading zeros mean a code.
+NUMBER: Final = re.compile(r"[$€£]?[+-]?(0|[1-9][0-9]*)([.,' ][0-9]{3})*([.,][0-9]+)? ?[$€£%]?")
+VOTING_ROWS_MAX: Final = 1000  # So many rows decide whether a column is meant to have numbers.
+
+
+class Copy(NamedTuple):
+    """The query that reads the copy of a file, and the columns in which most cells look like numbers."""
+
+    query: str
+    number_columns: set[str]
 
 
 def csv_views(database: Any, names: Iterable[str], words: Set[str], folder: Path, warn: Callable[[str], None]) -> dict[str, str]:
@@ -35,25 +46,35 @@ def csv_views(database: Any, names: Iterable[str], words: Set[str], folder: Path
         if not os.path.isfile(path) or has_partition_columns:
             continue
         try:
-            query = _copied(path, folder / f"{number}.csv", words, warn)
+            copy = _copied(path, folder / f"{number}.csv", words, warn)
         except (TableProblem, NotText) as problem:
             warn(f"{name} is parsed by DuckDB, because `produce --csv` would refuse it: {problem}; read_csv() takes DuckDB's options")
             continue
         except OSError as error:
             raise file_error(path, error) from None
-        if query is not None:
+        if copy is not None:
             # The view has the name that DuckDB gives to a file, so that `cities.land` is a column of 'cities.csv'.
             schema, alias = f"raftlog_csv_{number}", path.name.strip(".").partition(".")[0]
             views[name] = f"{schema}.{quoted_name(alias)}"
-            database.execute(f"create schema {schema}; create view {views[name]} as {query}").fetchall()
+            database.execute(f"create schema {schema}; create view {views[name]} as {copy.query}").fetchall()
+            for column in sorted(copy.number_columns & _text_columns(database, schema)):
+                if column.lower() in words:
+                    fix = f"try_cast({quoted_name(column)} as double) converts the plain ones"
+                    warn(f"{name}: {column} has cells that are not plain numbers, so its numbers are compared as text; {fix}")
     return views
 
 
-def _copied(path: Path, copy: Path, words: Set[str], warn: Callable[[str], None]) -> str | None:
-    """Write the rows as plain CSV, and return the query that reads them. Return None to leave the file to DuckDB."""
+def _text_columns(database: Any, schema: str) -> set[str]:
+    query = f"select column_name from duckdb_columns() where schema_name = {quoted_string(schema)} and data_type = 'VARCHAR'"
+    return {name for (name,) in database.execute(query).fetchall()}
+
+
+def _copied(path: Path, copy: Path, words: Set[str], warn: Callable[[str], None]) -> Copy | None:
+    """Write the rows as plain CSV. Return None to leave the file to DuckDB."""
     notes: list[str] = []
     row_count = 0
     has_unnamed = False
+    votes: Counter[str] = Counter()  # By column: the numbers, less the other cells.
     with opened(path) as source, copy.open("w", encoding="utf-8", newline="") as output:
         table = Table(lines_from(source, None), Options(), note=notes.append, fix="save the file as UTF-8")
         if table.may_lack_names and words.isdisjoint(name.lower() for name in table.names):
@@ -64,6 +85,8 @@ def _copied(path: Path, copy: Path, words: Set[str], warn: Callable[[str], None]
             writer.writerow([row.get(name, "") for name in (*table.names, "")])
             has_unnamed |= "" in row
             row_count += 1
+            if row_count <= VOTING_ROWS_MAX:
+                votes.update({name: 1 if NUMBER.fullmatch(cell) else -1 for name, cell in row.items() if cell})
     for note in notes:
         warn(f"{path}: {note.partition('; if it is a record')[0]}")
     if not table.names:
@@ -71,6 +94,7 @@ def _copied(path: Path, copy: Path, words: Set[str], warn: Callable[[str], None]
     names = distinct([*table.names, UNNAMED])
     *columns, unnamed = map(quoted_name, names)
     if not row_count:
-        return f"select {', '.join(f'null::varchar as {column}' for column in columns)} limit 0"
+        return Copy(f"select {', '.join(f'null::varchar as {column}' for column in columns)} limit 0", set())
     selected = ", ".join([unnamed, *columns] if has_unnamed else columns)
-    return f"select {selected} from read_csv({quoted_string(str(copy))}, {PLAIN_CSV}, names = [{', '.join(map(quoted_string, names))}])"
+    query = f"select {selected} from read_csv({quoted_string(str(copy))}, {PLAIN_CSV}, names = [{', '.join(map(quoted_string, names))}])"
+    return Copy(query, {name for name, count in votes.items() if count > 0})

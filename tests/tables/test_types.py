@@ -86,6 +86,14 @@ def test_numbers_do_not_become_text_without_a_word(topic_with: TopicWith) -> Non
     assert "--types x=double as a number" in sql(f"select max(x) from {rare}", "--sample", "2")[1]
 
 
+@pytest.mark.usefixtures("cluster")
+@pytest.mark.parametrize("odd", ["n/a", "9,50", "$7"])
+def test_numbers_of_a_local_csv_do_not_become_text_without_a_word(odd: str, tmp_path: Path) -> None:
+    (path := tmp_path / "prices.csv").write_text(f"id;zip;price\n1;01234;9.50\n2;01235;100.00\n3;99999;{odd}\n")
+    assert "price has cells that are not plain numbers" in sql(f"select max(price) from '{path}'")[1]
+    assert sql(f"select max(id), max(zip) from '{path}'") == ([3], "")
+
+
 def test_a_key_that_is_not_text_names_its_option(topic_with: TopicWith) -> None:
     topic = topic_with(*(Record("{}", key=key) for key in (b"a", b"a", b"\xff", b"a", b"a")))
     assert "--types _key=binary would hold it" in sql(f"select _key from {topic}", "--sample", "2")[1]
