@@ -60,6 +60,61 @@ def test_a_decimal_with_too_many_digits_is_a_number(scale: int, avro_topic: Call
     assert sql(f"select max(x) from {topic}", "--types", "x=double") == ([Decimal("1e40")], "")
 
 
+def test_a_declared_time_checks_the_unit_of_an_avro_number(avro_topic: Callable[..., str]) -> None:
+    topic = avro_topic("long", NOON_MS)
+    found, warning = sql(f"select x from {topic}", "--types", "x=timestamp")
+    assert found == [None]
+    assert "seems to have another unit; --types 'x=timestamp(ms)' would hold it" in warning
+    assert read(topic, types="x=timestamp(ms)")["x"].to_pylist() == [NOON]
+    found, warning = sql(f"select x from {avro_topic('int', 1, 20260131)}", "--types", "x=date")
+    assert found == ["1970-01-02", None]
+    assert "does not seem to count days" in warning
+
+
+def test_bytes_that_are_declared_as_text_must_be_text(avro_topic: Callable[..., str]) -> None:
+    topic = avro_topic("bytes", "\xc3\xa9", "\xe9")
+    found, warning = sql(f"select x from {topic}", "--types", "x=string")
+    assert found == ["é", None]
+    assert "--types x=binary would hold it" in warning
+
+
+def test_numbers_do_not_become_text_without_a_word(topic_with: TopicWith) -> None:
+    plain = topic_with("9", "100")
+    assert "--types value=double makes numbers" in sql(f"select max(value) from {plain}")[1]
+    assert sql(f"select max(value) from {plain}", "--types", "value=double") == ([100], "")
+    rare = topic_with(*objects("x", None, None, 9.5, None, None))
+    assert "--types x=double as a number" in sql(f"select max(x) from {rare}", "--sample", "2")[1]
+
+
+@pytest.mark.usefixtures("cluster")
+@pytest.mark.parametrize("odd", ["n/a", "9,50", "$7"])
+def test_numbers_of_a_local_csv_do_not_become_text_without_a_word(odd: str, tmp_path: Path) -> None:
+    (path := tmp_path / "prices.csv").write_text(f"id;zip;price\n1;01234;9.50\n2;01235;100.00\n3;99999;{odd}\n")
+    assert "price has cells that are not plain numbers" in sql(f"select max(price) from '{path}'")[1]
+    assert sql(f"select max(id), max(zip) from '{path}'") == ([3], "")
+
+
+def test_a_key_that_is_not_text_names_its_option(topic_with: TopicWith) -> None:
+    topic = topic_with(*(Record("{}", key=key) for key in (b"a", b"a", b"\xff", b"a", b"a")))
+    assert "--types _key=binary would hold it" in sql(f"select _key from {topic}", "--sample", "2")[1]
+
+
+def test_csv_checks_items_and_fractions(topic_with: TopicWith, admin: Admin) -> None:
+    topic = topic_with()
+    command = ("produce", topic, "--csv", "--types")
+    assert "'a' is not of type long" in run_here(*command, "x=list<long>", stdin='n,x\na,"[""a""]"\n', status=1)[1]
+    precise = "2026-01-31T12:00:00.000000789Z"
+    assert "has a fraction" in run_here(*command, "x=timestamp(s)", stdin="n,x\na,2026-01-31T12:00:00.5Z\n", status=1)[1]
+    run_here(*command, "x=map<list<long>>,at=timestamp(ns)", stdin=f'x,at\n"{{""a"": [""7"", null]}}",{precise}\n')
+    assert [json.loads(record.value or b"") for record in admin.consume(topic)] == [{"x": {"a": [7, None]}, "at": precise}]
+
+
+@pytest.mark.parametrize("name", ["x" + "[]" * 3000, "\udc80", "a\0"], ids=["deep", "bytes", "zero"])
+def test_a_name_that_no_column_can_have_is_refused(name: str) -> None:
+    with pytest.raises(InvalidArgument):
+        parse_place(name)
+
+
 def test_a_rare_text_has_no_quotes(topic_with: TopicWith) -> None:
     topic = topic_with(*objects("coupon", None, None, "SAVE10", 7, None, None))
     found, warning = sql(f"select coupon from {topic} where coupon like 'SAVE%'", "--sample", "2")
