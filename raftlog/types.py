@@ -5,6 +5,7 @@ from raftlog.admin.arguments import ConfigValue, Duration, Names, OnError, Parti
 from raftlog.admin.choosing import Plan
 from raftlog.admin.cluster import Broker, BrokerDescription, ClusterDescription, SupportedApi
 from raftlog.admin.configs import Config, ConfigResource, ConfigSynonym
+from raftlog.admin.damage_results import BrokerScrub, Damage, Loss, Scrub
 from raftlog.admin.elections import Elections, LeaderlessPartition, ReplicaLog
 from raftlog.admin.group_results import GroupDescription, GroupPartition, GroupSummary, Member, OffsetChange, OffsetChanges
 from raftlog.admin.moves.results import BrokerLoad, Move, MovePlan, MoveStatus, PlanStatus
@@ -31,6 +32,7 @@ __all__ = [
     "Broker",
     "BrokerDescription",
     "BrokerLoad",
+    "BrokerScrub",
     "ClusterDescription",
     "Config",
     "ConfigResource",
@@ -38,6 +40,7 @@ __all__ = [
     "ConfigValue",
     "Content",
     "Credential",
+    "Damage",
     "Diagnosis",
     "Duration",
     "Elections",
@@ -54,6 +57,7 @@ __all__ = [
     "Level",
     "Limit",
     "LogDirectory",
+    "Loss",
     "Member",
     "Move",
     "MovePlan",
@@ -79,6 +83,7 @@ __all__ = [
     "Record",
     "RecordFile",
     "ReplicaLog",
+    "Scrub",
     "SkippedCheck",
     "StoredReplica",
     "SupportedApi",

@@ -45,7 +45,7 @@ def as_argument(declaration: str) -> str:
 
 
 def as_option_of_sql(declaration: str) -> str:
-    return f"raftlog sql {as_option(declaration)}"
+    return shell_command("raftlog", "sql", "--types", declaration)
 
 
 def option_for_keys(option: Callable[[str], str]) -> Callable[[str], str]:

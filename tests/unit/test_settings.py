@@ -90,6 +90,7 @@ def test_the_same_settings_are_dynamic_as_in_kafka() -> None:
         "log.scrub.interval.ms",  # Kafka has no scrub.
         "log.scrub.bytes.per.second",
         "group.streams.assignment.interval.ms",
+        "archive.history.ms",
         "remote.fetch.max.wait.ms",
         "remote.list.offsets.request.timeout.ms",
         "remote.log.manager.copy.max.bytes.per.second",

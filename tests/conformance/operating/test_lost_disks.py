@@ -95,7 +95,7 @@ def test_a_node_does_not_start_without_its_disk_until_a_new_one_is_accepted(oper
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("loss", ["dropped from log.dirs", "log removed", "segment removed"])
+@pytest.mark.parametrize("loss", ["dropped from log.dirs", "log removed"])
 def test_a_lost_log_stays_offline_until_it_is_accepted(operator, loss):
     cluster, config = operator.cluster, operator.cluster.nodes[1].config
     operator.fill("min.insync.replicas=1", "segment.bytes=1048576")
@@ -104,8 +104,6 @@ def test_a_lost_log_stays_offline_until_it_is_accepted(operator, loss):
     cluster.stop()
     if loss == "log removed":
         shutil.rmtree(operator.disk(1) / "orders-0")
-    elif loss == "segment removed":
-        sorted(operator.disk(1).glob("orders-0/*.log"))[1].unlink()
     else:
         config.write_text(config.read_text().replace(f",{operator.disk(1)}", ""))
     cluster.start()
@@ -117,6 +115,20 @@ def test_a_lost_log_stays_offline_until_it_is_accepted(operator, loss):
     assert "the node copies" in operator.follow(first["cures"][0]["command"])
     operator.until_healthy()
     assert "nothing was accepted" in operator.follow(first["cures"][0]["command"])
+
+
+@pytest.mark.long
+def test_a_removed_segment_comes_back_from_the_other_replicas(operator):
+    cluster = operator.cluster
+    operator.fill("min.insync.replicas=1", "segment.bytes=1048576")
+    cluster.stop()
+    segment = sorted(operator.disk(1).glob("orders-0/*.log"))[1]
+    content = segment.read_bytes()
+    segment.unlink()
+    cluster.start()
+    cluster.wait_ready()
+    eventually(lambda: segment.read_bytes() == content, "the repair", ignoring=FileNotFoundError)
+    operator.until_healthy()
 
 
 @pytest.mark.long

@@ -74,6 +74,7 @@ def test_a_node_that_is_only_listed_is_not_ready(monkeypatch: pytest.MonkeyPatch
     monkeypatch.setattr(Brokers, "metadata", metadata)
     monkeypatch.setattr(up_watch, "look", lambda _: (up_watch.ClusterView(brokers=frozenset({1, 2})), None))
     monkeypatch.setattr(up_watch.Watch, "_with_rate", lambda _, view, *__: view)
+    monkeypatch.setattr(up_watch.ArchiveWatch, "warning", lambda *_: None)
     watch = up_watch.Watch({1: ("127.0.0.1", 1), 2: ("127.0.0.1", 2)})
     watch.start()
     try:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import json
+import math
 import tracemalloc
 from typing import Any
 
@@ -124,7 +125,8 @@ def test_nesting(kind: str, allowed: int, refused: int) -> None:
 @pytest.mark.long
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize(("what", "size"), [("fields", 10_000), ("enum values", 10_000), ("versions", 200), ("references", 200)])
-def test_large_schemas_are_within_the_limit_of_work(kind: str, what: str, size: int) -> None:
+def test_large_schemas_are_within_the_limit_of_work(kind: str, what: str, size: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "CPU_S_MAX", math.inf)  # Only the steps are the same on each machine.
     bench_schemas.register(kind, bench_schemas.MAKERS[kind](what, size))
 
 

@@ -98,4 +98,4 @@ def copy_continued_with_a_gap() -> Any:
 
 @mutant("brokers do not tell a restore which records were deleted", needs_tiering=True)
 def deletions_not_reported() -> Any:
-    return around(cuts, "Cut", lambda right, **fields: replace(right(**fields), start_offset=0))
+    return around(cuts, "Cut", lambda right, *args, **fields: replace(right(*args, **fields), start_offset=0))
