@@ -215,7 +215,8 @@ class Quorum:
                 if self._is_open:
                     self.heal_bootstrap()
                 if self._is_open and not self._identity.has_lost_log:
-                    kept_files.remove_expired(files, self._directory, now_ms=now_ms)
+                    trusted_ms = self._environment.clock.trusted_wall_ms()
+                    kept_files.remove_expired(files, self._directory, now_ms=trusted_ms)
             except StorageError as error:
                 found.append(DamagedFile(self._directory, str(error)))
             earlier, self._unreported = self._unreported, []

@@ -56,6 +56,12 @@ class SyncMark(Struct, frozen=True, kw_only=True):
         return mark
 
 
+def may_be_torn(content: bytes) -> bool:
+    """True if an invalid file can be a mix of two marks, as a power loss may leave it."""
+    is_text = content.isascii() and content.decode().isprintable()
+    return is_text and len(content) == SIZE_BYTES and has_checksum(content)
+
+
 class MarkFile:
     """Writes the mark of a running voter. All methods raise StorageError."""
 

@@ -10,6 +10,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import logging
 import random
@@ -57,6 +58,7 @@ class Healing:
         self._listed = listed
         self._chance = chance
         self._wall_ms = wall_ms
+        self._written_ms = 0  # When the last run wrote to the log.
         self.found: list[DamagedFile] = []
         self.is_kafkas = False  # True if Apache Kafka has written to the log.
 
@@ -69,6 +71,10 @@ class Healing:
         for name in names:
             if name.endswith(DRAFT_SUFFIX):
                 self._files.remove(f"{self._directory}/{name}")
+        for name in file_names(self._files, self._directory):
+            with contextlib.suppress(StorageError):
+                modified_ms = self._files.modified_ms(f"{self._directory}/{name}")
+                self._written_ms = max(self._written_ms, modified_ms)
         state = yield from survey(self._files, self._directory)
         self.is_kafkas = state.is_kafkas
         if UNFINISHED_LOG in names:
@@ -100,8 +106,12 @@ class Healing:
                 self._files.sync_directory(self._directory)
             self.found.append(repaired(path, repair.damage.reason))
 
+    def _now_ms(self) -> int:
+        """No other machine has checked the clock yet. If it is behind, kept files would expire early."""
+        return max(self._wall_ms(), self._written_ms)
+
     def _folder_for_files(self) -> str:
-        return kept_files.folder_for_files(self._files, self._directory, now_ms=self._wall_ms())
+        return kept_files.folder_for_files(self._files, self._directory, now_ms=self._now_ms())
 
     def _keep(self, path: str, folder: Callable[[], str]) -> None:
         """Copy what can be read of a file. The folder is only created if there is such a file."""
@@ -141,7 +151,7 @@ class Healing:
                 files.rename(f"{directory}/{name}", f"{folder}/{name}")
         files.sync_directory(folder)
         files.sync_directory(directory)
-        kept = kept_files.new_log_path(files, directory, now_ms=self._wall_ms())
+        kept = kept_files.new_log_path(files, directory, now_ms=self._now_ms())
         files.rename(folder, kept)
         files.sync_directory(directory)
         self.is_kafkas = False

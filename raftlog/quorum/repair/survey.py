@@ -16,7 +16,7 @@ from raftlog.quorum.disk.log_checks import CheckedLog, CheckedSegment, check_log
 from raftlog.quorum.disk.snapshot_checks import CheckedSnapshot, check_snapshot
 from raftlog.quorum.disk.snapshots import SUFFIX, snapshot_ids
 from raftlog.quorum.disk.state_file import STATE_FILE, StoredState
-from raftlog.quorum.disk.sync_mark import MARK_FILE, SyncMark
+from raftlog.quorum.disk.sync_mark import MARK_FILE, SyncMark, may_be_torn
 from raftlog.quorum.membership import identity
 from raftlog.quorum.membership.identity import StoredIdentity
 from raftlog.quorum.repair import recovered
@@ -149,7 +149,8 @@ class Survey:
         if not isinstance(mark, DamagedFile):
             self.mark = mark
         elif mark.reason != MISSING:
-            self._has_torn_mark = True
+            # A power loss that tears the mark may tear the log, too. Other damage excuses nothing.
+            self._has_torn_mark = may_be_torn(read_content(self._files, mark.path).data)
             empty = SyncMark(end_offset=0, term=0, has_voted=False, start_offset=0, start_epoch=0)
             self.repairs.append(Repair(mark, empty.encode()))
 

@@ -325,3 +325,17 @@ def test_a_damaged_voter_whose_settings_name_only_itself_does_not_lead_alone() -
         assert cluster.voters_of(1).ids == {1, 2, 3} and "orders" in cluster.nodes[1].image.topics
 
     virtual_time.run(main())
+
+
+def test_a_clock_that_is_ahead_removes_no_kept_files() -> None:
+    async def main() -> None:
+        cluster = await started(nodes=1)
+        await cluster.stop(1)
+        disk, clock = cluster.disks[1], cluster.clocks[1]
+        folder = kept_files.folder_for_files(disk, f"{home(1)}/{LOG}", now_ms=clock.wall_ms())
+        clock.skew_ms = 2 * kept_files.KEPT_DAYS * 86_400_000
+        await cluster.run(1)
+        await cluster.nodes[1].scrub_metadata()
+        assert disk.exists(folder)
+
+    virtual_time.run(main())

@@ -17,7 +17,7 @@ from raftlog.quorum.disk.journal import KIND_NO_OP, Journal, propose_command
 from raftlog.quorum.disk.snapshots import encode_snapshot
 from raftlog.quorum.membership.identity import VoterIdentity
 from raftlog.quorum.repair.healing import Healing
-from raftlog.quorum.repair.kept_files import kept_logs
+from raftlog.quorum.repair.kept_files import kept_logs, remove_expired
 from raftlog.quorum.repair.survey import Survey, survey
 from raftlog.quorum.states import SnapshotId
 from raftlog.quorum.voter_set import VoterSet
@@ -162,3 +162,24 @@ def test_a_power_loss_at_each_step_of_setting_a_log_aside() -> None:
         assert found.has_lost_log and not found.losses and found.end_offset == 0
         assert any(files.exists(SEGMENT.replace(DIRECTORY, kept)) for kept in kept_logs(files, DIRECTORY))
     assert last > 8
+
+
+@pytest.mark.parametrize("fate", ["zeroed", "cut", "torn"])
+def test_only_a_torn_mark_excuses_a_hole_in_the_log(fate: str) -> None:
+    files = killed()
+    path = f"{DIRECTORY}/raftlog-sync-mark"
+    mark, content = files.read(path), files.read(SEGMENT)
+    torn = mark.replace(b'"end_offset":13', b'"end_offset":21')
+    files.replace(path, {"zeroed": bytes(len(mark)), "cut": mark[:100], "torn": torn}[fate])
+    position = [position for position, _ in iterate_headers(content)][-2]
+    files.replace(SEGMENT, content[:position] + bytes(40) + content[position + 40 :])
+    assert (surveyed(files).lost_entries is None) == (fate == "torn")
+
+
+def test_a_clock_that_is_behind_does_not_shorten_the_time_to_keep_a_log() -> None:
+    files = killed()
+    written_ms = files.modified_ms(SEGMENT)
+    files.replace(SEGMENT, files.read(SEGMENT)[:200])
+    heal(files)  # Its clock is in 1970.
+    remove_expired(files, DIRECTORY, now_ms=written_ms)
+    assert kept_logs(files, DIRECTORY)
