@@ -134,6 +134,9 @@ def _plan(directory: Path, topics: Collection[str], image: MetadataImage, size_b
 def _require_expendable(directory: Path, topics: Collection[str], image: MetadataImage, default_policy: str) -> None:
     """Raise InvalidArgument unless retention could delete the oldest records of the topics, too."""
     cleaned = {name.topic for name in _read_offsets(directory, checkpoints.CLEANED_OFFSETS)}
+    meta_path = str(directory / checkpoints.META_PROPERTIES)
+    node_id = checkpoints.read(OsFiles(), meta_path, checkpoints.MetaProperties.parse).node_id
+    default_policy = image.broker_configs(node_id).get("log.cleanup.policy", default_policy)
     for topic in topics:
         if topic in (*BROKERS_TOPICS, METADATA_TOPIC, SCHEMAS_TOPIC):
             raise InvalidArgument(f"{topic} is an internal topic, whose oldest records are still in use")

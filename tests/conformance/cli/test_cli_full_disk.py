@@ -136,3 +136,13 @@ def test_a_replica_keeps_what_it_does_not_know_to_be_committed(tmp_path: Path) -
         cluster.restart(leader)
         cluster.wait_until(lambda: len(cluster.in_sync_replicas("orders")) == 3)
         assert offsets(cluster)[-2:] == [2, 3]
+
+
+@pytest.mark.parametrize("broker", ["default", "1"])
+def test_a_topic_that_a_dynamic_default_compacts_is_refused(cluster: Cluster, broker: str) -> None:
+    directory = log_directory(cluster, 1)
+    setting = ("configs", "set", "broker", broker, "log.cleanup.policy=compact")
+    run_here(*setting, "--bootstrap-server", cluster.bootstrap_servers)
+    cluster.stop(1)
+    (directory / "cleaner-offset-checkpoint").unlink(missing_ok=True)
+    assert "is compacted" in run_here("disk", "free", str(directory), "orders", "--execute", status=2)[1]
