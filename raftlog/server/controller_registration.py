@@ -11,7 +11,7 @@ from typing import Any, Final
 from raftlog.broker.cluster.controller_channel import ControllerChannel
 from raftlog.config.node import Endpoint, Settings
 from raftlog.core.metadata.entities import BrokerEndpoint, ControllerRegistration, FeatureRange
-from raftlog.core.metadata.features import ARCHIVE_FEATURE
+from raftlog.core.metadata.features import ARCHIVE_FEATURE, MACHINE_FEATURE_PREFIX
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.environment import Environment
 from raftlog.errors import ErrorCode, error_for
@@ -36,6 +36,9 @@ class Registrar:
     def __init__(self, settings: Settings, environment: Environment, *, image: Callable[[], MetadataImage], controllers: Controllers) -> None:
         self._settings = settings
         self._image = image
+        self._features = dict(FEATURES)
+        if settings.broker_machine:
+            self._features[MACHINE_FEATURE_PREFIX + settings.broker_machine] = (0, 1)
         self._channel = ControllerChannel(settings, environment, client_id=f"raftlog-controller-{settings.node_id}", controllers=controllers)
         self.reconfigure_login = self._channel.login.reconfigure
         self._incarnation_id = uuid.UUID(int=environment.random.getrandbits(128), version=4)
@@ -61,7 +64,7 @@ class Registrar:
     def _is_current(self, registered: ControllerRegistration | None) -> bool:
         if registered is None:
             return self._settings.is_broker
-        features = {name: FeatureRange(*levels) for name, levels in FEATURES.items()}
+        features = {name: FeatureRange(*levels) for name, levels in self._features.items()}
         return registered.features == features and registered.endpoints == self._endpoints
 
     async def _register_if_changed(self) -> None:
@@ -73,7 +76,7 @@ class Registrar:
             "incarnation_id": self._incarnation_id,
             "zk_migration_ready": False,
             "listeners": [{"name": name, **end._asdict()} for name, end in self._endpoints.items()],
-            "features": [{"name": name, "min_supported_version": low, "max_supported_version": high} for name, (low, high) in FEATURES.items()],
+            "features": [{"name": name, "min_supported_version": low, "max_supported_version": high} for name, (low, high) in self._features.items()],
         }
         answer = await self._channel.request(ApiKey.CONTROLLER_REGISTRATION, fields, timeout_ms=REQUEST_TIMEOUT_MS)
         if answer.error_code != ErrorCode.none:

@@ -15,6 +15,7 @@ from raftlog.protocol.apis import ApiKey
 from raftlog.server.clock import cluster_clock
 from raftlog.server.clock.saved_time import CLOCK_FILE
 from raftlog.server.node import Node
+from raftlog.testing.simulation import virtual_time
 from raftlog.testing.simulation.schedule import Fault
 from tests.simulation.cluster import clock_mutants
 from tests.simulation.cluster.clock_runs import (
@@ -29,6 +30,7 @@ from tests.simulation.cluster.mutants import MUTANTS, hunt
 from tests.simulation.cluster.plans import Plan
 from tests.simulation.cluster.planting import around
 from tests.simulation.cluster.simulate import run_plan
+from tests.simulation.quorum.operated import OperatedCluster
 
 CLOCK_MUTANTS = [name for name, bug in MUTANTS.items() if bug.planted.__module__ == clock_mutants.__name__]
 
@@ -151,3 +153,21 @@ def test_beside_controllers_that_do_not_compare_clocks() -> None:
 
     with around(PeerConnection, "version_of", without_the_request):
         assert run_scene(Scene(play, voters=1), seed=1).problems == ()
+
+
+def test_a_controller_and_a_broker_on_one_machine_count_once() -> None:
+    async def main() -> None:
+        cluster = OperatedCluster(nodes=6, voters=3, seed=1)
+        for node_id, settings in cluster.own_settings.items():
+            settings["broker.machine"] = f"machine-{node_id % 3}"
+            if node_id in cluster.voters:
+                settings["process.roles"] = "controller"
+                settings["listeners"] = f"CONTROLLER://127.0.0.1:{cluster.ports_of(node_id)[1]}"
+        await cluster.run(*cluster.node_ids)
+        await cluster.until(lambda: len(cluster.newest.controllers) == 3)
+        await cluster.stop(4)
+        cluster.clocks[4].skew_ms = MONTH_MS
+        await cluster.run(4)
+        await cluster.until(lambda: cluster.nodes[4].clocks.report().is_confirmed)
+
+    virtual_time.run(main())

@@ -68,7 +68,7 @@ class Broker(Struct, frozen=True, kw_only=True):
     @property
     def machine(self) -> str | NodeId:
         """The name of the broker's machine. A broker that names none counts as a machine of its own, so this is its id."""
-        return next((name.removeprefix(MACHINE_FEATURE_PREFIX) for name in self.features if name.startswith(MACHINE_FEATURE_PREFIX)), self.node_id)
+        return _machine_in(self.features) or self.node_id
 
     @property
     def takes_replicas(self) -> bool:
@@ -83,6 +83,13 @@ class Broker(Struct, frozen=True, kw_only=True):
     def has_online(self, directory: DirectoryId) -> bool:
         """False if a replica in this log directory is offline. Replicas whose directory is not known yet count as online."""
         return directory in (DIRECTORY_UNASSIGNED, DIRECTORY_MIGRATING) or directory in self.directories
+
+
+def _machine_in(features: Iterable[str]) -> str | None:
+    for name in features:
+        if name.startswith(MACHINE_FEATURE_PREFIX):
+            return name.removeprefix(MACHINE_FEATURE_PREFIX)
+    return None
 
 
 def machine_count(brokers: Iterable[Broker]) -> int:
@@ -104,6 +111,11 @@ class ControllerRegistration(Struct, frozen=True, kw_only=True):
     incarnation_id: uuid.UUID
     endpoints: Mapping[str, BrokerEndpoint]
     features: Mapping[str, FeatureRange]
+
+    @property
+    def machine(self) -> str | NodeId:
+        """As `Broker.machine`."""
+        return _machine_in(self.features) or self.node_id
 
 
 class Partition(Struct, frozen=True, kw_only=True):

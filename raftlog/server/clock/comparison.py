@@ -13,7 +13,6 @@ from raftlog.background import OccasionalWork, lasting
 from raftlog.broker.cluster.controller_channel import ControllerChannel
 from raftlog.config.node import Settings
 from raftlog.core.clock_votes import TRANSIT_MS_MAX, VOTE_INTERVAL_MS
-from raftlog.core.metadata.entities import machine_count
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.environment import Environment
 from raftlog.errors import ApiError, UnsupportedVersion, error_for
@@ -140,9 +139,12 @@ class ClockComparison:
         """Return the number of the cluster's machines. A node that names none counts as one."""
         if self._is_local:
             return 1
-        brokers = self._image().brokers
-        only_controllers = [voter for voter in self._controllers.voters.ids if voter not in brokers]
-        return max(1, machine_count(brokers.values()) + len(only_controllers))
+        image = self._image()
+        machines = {broker.machine for broker in image.brokers.values()}
+        for voter in self._controllers.voters.ids - image.brokers.keys():
+            registered = image.controllers.get(voter)
+            machines.add(voter if registered is None else registered.machine)
+        return max(1, len(machines))
 
     def _vote_soon(self) -> None:
         self._pause_ms = 0
