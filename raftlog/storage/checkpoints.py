@@ -199,7 +199,7 @@ def broker_epoch_in(mark: bytes) -> BrokerEpoch:
     """Return the broker epoch in the mark of a clean shutdown, -1 if it has none, as in Kafka 3."""
     try:
         return int(json.loads(mark)["brokerEpoch"])
-    except (ValueError, KeyError, TypeError):
+    except (ValueError, KeyError, TypeError, OverflowError, RecursionError):
         return NO_BROKER_EPOCH
 
 

@@ -566,6 +566,10 @@ class Loader:
         logger.warning("%s: cut %d bytes at offset %s: %s", self.directory, self.cut_bytes, offset, problem)
 
     def _finish(self, end_offset: Offset) -> Loaded:
+        if self.clean_shutdown and self.log_start_offset > end_offset == self.recovery_point:
+            # The log ends where it was closed. So the start is wrong, perhaps that of a former topic.
+            logger.warning("%s: the stored start offset %d is above the log's end, and is ignored", self.directory, self.log_start_offset)
+            self.log_start_offset = self.segments[0].base_offset
         start_offset = max(self.log_start_offset, self.segments[0].base_offset)
         if start_offset > end_offset:
             logger.warning("%s: the log ends at %d, below its start offset %d; it is emptied", self.directory, end_offset, start_offset)

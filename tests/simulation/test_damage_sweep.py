@@ -14,9 +14,10 @@ import pytest
 from raftlog.broker.repair.scrubber import Selection
 from raftlog.ids import TopicPartition
 from raftlog.protocol.batches import iterate_headers
+from raftlog.storage import checkpoints
 from raftlog.testing.simulation import virtual_time
 from tests.simulation.damage.cells import Cell, cells_of, damage
-from tests.simulation.damage.lived import COMPACTED, PLAIN, Cluster, Lived, View, lived
+from tests.simulation.damage.lived import COMPACTED, PLAIN, START_OFFSET, Cluster, Lived, View, lived
 from tests.waiting import until
 
 PARTS = 240  # Of the cells. Each has every 240th.
@@ -168,3 +169,17 @@ def test_each_cell_is_healed_or_reported_exactly(part: int) -> None:
 
 async def try_cell(place: Place, cell: Cell, before: Lived) -> None:
     await Trial(place, cell, before).run()
+
+
+@pytest.mark.parametrize(
+    ("name", "content"),
+    [
+        (checkpoints.LOG_STARTS, checkpoints.format_offsets({PLAIN: START_OFFSET, COMPACTED: 10**6})),
+        (checkpoints.CLEAN_SHUTDOWN, b"[" * 100_000),
+    ],
+    ids=["a start above the end", "deeply nested"],
+)
+def test_impossible_content_loses_nothing(name: str, content: bytes) -> None:
+    before = lived(1)
+    before = replace(before, older_disks={1: {f"/node-1/{name}": content}})
+    virtual_time.run(try_cell(Place(1, 1, is_running=False), Cell(name, "older"), before))
