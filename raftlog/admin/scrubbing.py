@@ -15,7 +15,7 @@ from raftlog.protocol.scrub_report import ScrubReport
 from raftlog.text.display import size_text
 
 from .arguments import choose
-from .damage_results import BrokerScrub, Damage, Scrub, of_open_damage, of_repair
+from .damage_results import REPAIRING, BrokerScrub, Damage, Scrub, of_open_damage, of_repair
 from .queries.cluster import registered_brokers
 from .queries.log_dirs import directories_of
 from .queries.partitions import grouped, no_such_topic
@@ -68,6 +68,8 @@ class _Running:
             damage += [of_repair(self.node_id, repair) for repair in listed]
             unlisted_count += new_count - len(listed)
         damage += [of_open_damage(self.node_id, found) for found in report.damage]
+        for path, reason in report.unrepaired_files.items():
+            damage.append(Damage(broker=self.node_id, state=REPAIRING, reason=reason, path=path))
         return BrokerScrub(
             broker=self.node_id,
             checked_bytes=self.checked_bytes,

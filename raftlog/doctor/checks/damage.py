@@ -30,6 +30,8 @@ def check_damage(facts: Facts) -> Iterator[Finding]:
     for node, report in _reports(facts):
         for found in report.damage:
             damaged[TopicPartition(found.topic, found.partition)].setdefault(node, []).append(found)
+        for path, reason in report.unrepaired_files.items():
+            yield _unrepaired(node, path, reason)
         if unlisted_count := report.damage_count - len(report.damage):
             text = f"broker {node} has {counted(unlisted_count, 'more damaged range')} than it can list"
             meaning = "Its disk is probably failing. The log of the node names all ranges."
@@ -37,6 +39,16 @@ def check_damage(facts: Facts) -> Iterator[Finding]:
     states = {partition.name: partition for partition in facts.partitions or ()}
     for name, by_broker in sorted(damaged.items()):
         yield _finding(facts, states.get(name, Partition(name, -1, (), ())), by_broker)
+
+
+def _unrepaired(node: int, path: str, reason: str) -> Finding:
+    return Finding(
+        Level.PROBLEM,
+        f"the last scrub of broker {node} could not repair {path}: {reason}",
+        "The node may need this file at its next start. Check the disk, and read the log of the node.",
+        (Fix("raftlog cluster scrub", "tries the repair again"),),
+        (f"broker {node}", path),
+    )
 
 
 def _finding(facts: Facts, partition: Partition, by_broker: ByBroker) -> Finding:

@@ -22,6 +22,7 @@ from raftlog.ids import TopicPartition
 from raftlog.protocol import scrub_report
 from raftlog.server.metrics.families import families
 from raftlog.slices import at_once
+from raftlog.storage.file_damage import DamagedFile
 from raftlog.testing import Cluster
 from tests.in_process import run_here
 from tests.json_fields import check_fields
@@ -224,3 +225,10 @@ def test_brokers_that_are_not_scrubbed_are_named(site: Site) -> None:
     with mock.patch.object(Scrubber, "request", return_value=1000):  # It never ends.
         (broker,) = site.admin.scrub("orders", progress=restart_once).brokers
     assert broker.error == scrubbing.WAS_RESTARTED
+
+
+def test_a_scrub_fails_if_a_file_of_the_node_stays_damaged(site: Site) -> None:
+    unrepaired = DamagedFile("/d/quorum-state", "no room")
+    site.cluster.node(1).broker.repairs.scrubber.check_node_files = mock.AsyncMock(return_value=[unrepaired])
+    shown, _ = site.run("cluster", "scrub", status=1)
+    assert "/d/quorum-state" in shown and "1 still damaged" in shown

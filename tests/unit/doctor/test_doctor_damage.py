@@ -142,3 +142,9 @@ def test_only_a_scrub_reads_beyond_the_budget(node: Path, monkeypatch: pytest.Mo
     assert texts(node) == []
     assert "offsets 0 to 0 in" in run_here("doctor", str(node), "--scrub", status=1)[0]
     assert "--scrub needs DIR" in run_here("doctor", "--scrub", status=2)[1]
+
+
+def test_a_file_that_the_scrub_could_not_repair_is_a_problem() -> None:
+    (finding,) = examine(facts_with(ScrubReport(unrepaired_files={"/d/quorum-state": "no room"})))
+    assert finding.level == Level.PROBLEM
+    assert "could not repair /d/quorum-state: no room" in finding.text
