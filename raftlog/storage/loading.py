@@ -496,6 +496,7 @@ class Loader:
             if problem is not None:
                 await self._before_cut(place, end_offset)
             await self._check_last_offset(place)
+            await self._check_last_epoch(place)
             if problem is not None:
                 self.cut_bytes += segment.file.size() - segment.size_bytes
                 segment.file.truncate(segment.size_bytes)
@@ -547,6 +548,17 @@ class Loader:
         segment.file.sync()
         self.mended.add(segment.base_offset)
         raise Mended
+
+    async def _check_last_epoch(self, place: int) -> None:
+        """Raise Mended if the last batch was on disk with another epoch. No later batch contradicts it."""
+        segment = self.segments[place]
+        last = segment.last_header()
+        if last is None or self.clean_shutdown or segment.base_offset in self.mended:
+            return
+        if last.end_offset <= self._torn_offset and not has_known_epoch(last, self.stored_epochs):
+            problem = await self._mender.problem_of(segment, self._expected(place))
+            if problem is not None:
+                await self._mend_and_begin_again(place, problem)
 
     def _recovered(self, segment: Segment, found: list[Found]) -> None:
         for position, header, _ in found:

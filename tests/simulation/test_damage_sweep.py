@@ -15,9 +15,10 @@ from raftlog.broker.repair.scrubber import Selection
 from raftlog.ids import TopicPartition
 from raftlog.protocol.batches import iterate_headers
 from raftlog.storage import checkpoints
+from raftlog.storage.flush_marks import FLUSH_MARK
 from raftlog.testing.simulation import virtual_time
 from tests.simulation.damage.cells import Cell, cells_of, damage
-from tests.simulation.damage.lived import COMPACTED, PLAIN, START_OFFSET, Cluster, Lived, View, lived
+from tests.simulation.damage.lived import COMPACTED, PLAIN, START_OFFSET, Cluster, Lived, View, lived, marking_all_logs
 from tests.waiting import until
 
 PARTS = 240  # Of the cells. Each has every 240th.
@@ -29,10 +30,12 @@ class Place:
     nodes: int
     node_id: int
     is_running: bool
+    is_killed: bool = False  # Only then does a start use the flush marks.
 
     def __str__(self) -> str:
         role = "single node" if self.nodes == 1 else "leader" if self.node_id == 1 else "follower"
-        return f"{'running' if self.is_running else 'stopped'} {role}"
+        state = "killed" if self.is_killed else "stopped"
+        return f"{'running' if self.is_running else state} {role}"
 
 
 PLACES = [Place(nodes, node_id, is_running) for nodes, node_id in ((3, 1), (3, 3), (1, 1)) for is_running in (False, True)]
@@ -56,6 +59,10 @@ class Trial:
         await asyncio.sleep(self.before.time_s)
         for each, disk in self.before.disks.items():
             cluster.put_disk(each, disk)
+        if self.place.is_killed:
+            with marking_all_logs():
+                await self._start()
+            await cluster.kill(node_id)
         if not self.place.is_running:
             self._damage()
         await self._start()
@@ -183,3 +190,19 @@ def test_impossible_content_loses_nothing(name: str, content: bytes) -> None:
     before = lived(1)
     before = replace(before, older_disks={1: {f"/node-1/{name}": content}})
     virtual_time.run(try_cell(Place(1, 1, is_running=False), Cell(name, "older"), before))
+
+
+@pytest.mark.parametrize(
+    ("suffix", "kind"),
+    [
+        (".log", "high base offset of the last batch"),
+        (".log", "leader epoch of the last batch"),
+        (FLUSH_MARK, "bit at 40 %"),
+        (FLUSH_MARK, "older"),
+    ],
+)
+@pytest.mark.parametrize("name", NAMES, ids=str)
+def test_damage_that_a_start_after_a_crash_meets(name: TopicPartition, suffix: str, kind: str) -> None:
+    cells = [cell for cell in cells_of(lived(1).disks[1]) if cell.path.startswith(str(name))]
+    cell = [cell for cell in cells if cell.path.endswith(suffix) and cell.damage == kind][-1]
+    virtual_time.run(try_cell(Place(1, 1, is_running=False, is_killed=True), cell, lived(1)))

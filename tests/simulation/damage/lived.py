@@ -5,8 +5,10 @@ from __future__ import annotations
 import asyncio
 import functools
 import random
+from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from typing import Final
+from unittest import mock
 
 from raftlog.broker.repair.scrubber import Selection
 from raftlog.core.log.producers import EndMarker
@@ -16,7 +18,7 @@ from raftlog.network.peers import PeerConnection
 from raftlog.protocol.apis import ApiKey
 from raftlog.protocol.batches import Record, encode_batch, iterate_batches, iterate_records
 from raftlog.protocol.scrub_report import ScrubReport
-from raftlog.storage import timestamps
+from raftlog.storage import flush_marks, timestamps
 from raftlog.storage.log import Log
 from raftlog.testing.simulation import virtual_time
 from raftlog.testing.simulation.cluster import SimulatedCluster
@@ -183,9 +185,15 @@ def _paths_in(files: MemoryFiles, directory: str) -> list[str]:
     return [inner for path in paths for inner in (_paths_in(files, path) or [path]) if inner in files._names]
 
 
+def marking_all_logs() -> AbstractContextManager:
+    """Let a start after a clean stop write flush marks, although the segments are small."""
+    return mock.patch.object(flush_marks, "AT_START_BYTES_MIN", 1)
+
+
 @functools.cache
 def lived(nodes: int) -> Lived:
-    return virtual_time.run(_live(nodes))
+    with marking_all_logs():
+        return virtual_time.run(_live(nodes))
 
 
 async def _live(nodes: int) -> Lived:
