@@ -9,6 +9,7 @@ from unittest import mock
 
 import pytest
 
+from raftlog.core.clock_votes import VOTE_INTERVAL_MS
 from raftlog.errors import UnsupportedVersion
 from raftlog.network.peers import PeerConnection
 from raftlog.protocol.apis import ApiKey
@@ -165,9 +166,10 @@ def test_a_controller_and_a_broker_on_one_machine_count_once() -> None:
                 settings["listeners"] = f"CONTROLLER://127.0.0.1:{cluster.ports_of(node_id)[1]}"
         await cluster.run(*cluster.node_ids)
         await cluster.until(lambda: len(cluster.newest.controllers) == 3)
-        await cluster.stop(4)
-        cluster.clocks[4].skew_ms = MONTH_MS
-        await cluster.run(4)
-        await cluster.until(lambda: cluster.nodes[4].clocks.report().is_confirmed)
+        await asyncio.sleep(VOTE_INTERVAL_MS / 1000)
+        for clock in cluster.clocks.values():
+            clock.skew_ms = MONTH_MS
+        # Only a majority can replace the time that was confirmed before.
+        await cluster.until(lambda: cluster.nodes[4].clock.wall_ms() == cluster.clocks[4].wall_ms())
 
     virtual_time.run(main())
