@@ -496,6 +496,7 @@ class Loader:
             if problem is not None:
                 await self._before_cut(place, end_offset)
             await self._check_last_offset(place)
+            await self._check_last_epoch(place)
             if problem is not None:
                 self.cut_bytes += segment.file.size() - segment.size_bytes
                 segment.file.truncate(segment.size_bytes)
@@ -548,6 +549,17 @@ class Loader:
         self.mended.add(segment.base_offset)
         raise Mended
 
+    async def _check_last_epoch(self, place: int) -> None:
+        """Raise Mended if the last batch was on disk with another epoch. No later batch contradicts it."""
+        segment = self.segments[place]
+        last = segment.last_header()
+        if last is None or self.clean_shutdown or segment.base_offset in self.mended:
+            return
+        if last.end_offset <= self._torn_offset and not has_known_epoch(last, self.stored_epochs):
+            problem = await self._mender.problem_of(segment, self._expected(place))
+            if problem is not None:
+                await self._mend_and_begin_again(place, problem)
+
     def _recovered(self, segment: Segment, found: list[Found]) -> None:
         for position, header, _ in found:
             has_gap = header.base_offset > self.recovered_offset
@@ -566,6 +578,10 @@ class Loader:
         logger.warning("%s: cut %d bytes at offset %s: %s", self.directory, self.cut_bytes, offset, problem)
 
     def _finish(self, end_offset: Offset) -> Loaded:
+        if self.clean_shutdown and self.log_start_offset > end_offset == self.recovery_point:
+            # The log ends where it was closed. So the start is wrong, perhaps that of a former topic.
+            logger.warning("%s: the stored start offset %d is above the log's end, and is ignored", self.directory, self.log_start_offset)
+            self.log_start_offset = self.segments[0].base_offset
         start_offset = max(self.log_start_offset, self.segments[0].base_offset)
         if start_offset > end_offset:
             logger.warning("%s: the log ends at %d, below its start offset %d; it is emptied", self.directory, end_offset, start_offset)
