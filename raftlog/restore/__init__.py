@@ -11,6 +11,7 @@ sources.py       reads the batches of one object, also of a damaged one
 downloads.py     downloads a range of a log, around its holes
 plan.py          the logs of the new cluster
 groups.py        PURE fresh logs for groups
+rewinds.py       PURE without a moment: moves groups back that would skip input
 transactions.py  PURE ends open transactions, and finds the torn ones
 schemas.py       PURE skips schema ids
 metadata.py      PURE the first metadata: replicas, leader epochs, producer ids

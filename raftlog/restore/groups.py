@@ -33,8 +33,8 @@ from raftlog.slices import at_once
 BATCH_BYTES: Final = 64 * 1024  # A batch is closed at this size.
 
 Copy: TypeAlias = Iterable[bytes]  # Whole batches in the order of the log. It may be read several times.
-_Key: TypeAlias = tuple[type, Key]  # Keys are tuples, so those of different kinds can be equal.
-_Reason: TypeAlias = Literal["start", "end", "moment"]
+ValueKey: TypeAlias = tuple[type, Key]  # Keys are tuples, so those of different kinds can be equal.
+_Reason: TypeAlias = Literal["start", "end", "moment", "recreated", "transaction"]
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -42,6 +42,8 @@ class MovedGroup:
     """A group that continues at `offset` and not at `former_offset`.
 
     The reason is "moment" if it has committed after the moment, and "start" or "end" if its offset lay outside the partition.
+    Without a moment, it is "recreated" if the offset may belong to a deleted topic of the same name,
+    and "transaction" if the records that it wrote together with its offset may be lost.
     """
 
     group: GroupId
@@ -49,6 +51,13 @@ class MovedGroup:
     partition: int
     former_offset: Offset
     offset: Offset
+    reason: _Reason
+
+
+class EarlierOffset(NamedTuple):
+    """An offset that counts in place of the archived one. None: the start of the partition."""
+
+    value: OffsetValue | None
     reason: _Reason
 
 
@@ -74,19 +83,27 @@ class RestoredGroups(NamedTuple):
     moved_groups: list[MovedGroup]
 
 
-def restore_groups(offsets: Sequence[GroupLog], share_states: Sequence[GroupLog], logs: Mapping[RemoteName, range], *, now_ms: int) -> RestoredGroups:
+def restore_groups(
+    offsets: Sequence[GroupLog],
+    share_states: Sequence[GroupLog],
+    logs: Mapping[RemoteName, range],
+    *,
+    earlier: Mapping[OffsetKey, EarlierOffset] = {},
+    now_ms: int,
+) -> RestoredGroups:
     """Take each partition of the two topics, and the offsets of the restored partitions. Raises CorruptMessage, InvalidRecord."""
-    archived: dict[_Key, Struct | None] = {key: value for copy in offsets for key, value in _newest(copy.at_moment).items()}
-    last = {key: value for copy in offsets for key, value in _newest(copy.batches).items() if isinstance(value, OffsetValue)}
+    archived: dict[ValueKey, Struct | None] = {key: value for copy in offsets for key, value in newest_values(copy.at_moment).items()}
+    last = {key: value for copy in offsets for key, value in newest_values(copy.batches).items() if isinstance(value, OffsetValue)}
     archived |= dict.fromkeys(key for key in last if key not in archived)
     by_name = {(name.topic, name.partition): log for name, log in logs.items()}
-    values: dict[_Key, Struct] = {}
+    values: dict[ValueKey, Struct] = {}
     moved: list[MovedGroup] = []
     for (kind, key), value in archived.items():
         if isinstance(key, OffsetKey) and isinstance(value, OffsetValue | None):
             if (log := by_name.get((key.topic, key.partition))) is None:
                 continue
-            values[kind, key], move = _offset(key, value, last.get((kind, key)), log, now_ms=now_ms)
+            chosen = earlier.get(key, EarlierOffset(value, "moment"))
+            values[kind, key], move = _offset(key, chosen, last.get((kind, key)), log, now_ms=now_ms)
             moved += [move] if move.offset != move.former_offset else []
         elif isinstance(value, GroupValue):
             values[kind, key] = GroupValue(value.protocol_type, value.generation + 1, None, None, now_ms, ())
@@ -104,7 +121,7 @@ def restore_groups(offsets: Sequence[GroupLog], share_states: Sequence[GroupLog]
     )
 
 
-def _newest(copy: Copy) -> dict[_Key, Struct]:
+def newest_values(copy: Copy) -> dict[ValueKey, Struct]:
     """Return what a log adds up to, without its open transactions."""
     newest = NewestRecords()
     for part in copy:
@@ -115,14 +132,14 @@ def _newest(copy: Copy) -> dict[_Key, Struct]:
     return {key: value for key, value in values.items() if value is not None}
 
 
-def _offset(key: OffsetKey, value: OffsetValue | None, last: Struct | None, log: range, *, now_ms: int) -> tuple[OffsetValue, MovedGroup]:
-    """Return a committed offset whose retention begins now. `value` is that of the moment, and `last` the newest that the archive has.
+def _offset(key: OffsetKey, chosen: EarlierOffset, last: Struct | None, log: range, *, now_ms: int) -> tuple[OffsetValue, MovedGroup]:
+    """Return a committed offset whose retention begins now. `last` is the newest that the archive has.
 
     If it is moved, it has no leader epoch: that belonged to another record.
     """
-    value = value or OffsetValue(log.start, NO_LEADER_EPOCH, "", now_ms)
+    value = chosen.value or OffsetValue(log.start, NO_LEADER_EPOCH, "", now_ms)
     former_offset = last.offset if isinstance(last, OffsetValue) else value.offset
-    reason: _Reason = "moment"
+    reason = chosen.reason
     if value.offset > log.stop:
         value, reason = replace(value, offset=log.stop, leader_epoch=NO_LEADER_EPOCH), "end"
     elif 0 <= value.offset < log.start:  # A negative offset means that the group has none.
@@ -141,7 +158,7 @@ def _share_shard(copies: Iterable[Copy]) -> ShareShard:
 
 
 def _share_snapshots(
-    copies: Sequence[GroupLog], values: Mapping[_Key, Struct], logs: Mapping[RemoteName, range], moved: list[MovedGroup], *, now_ms: int
+    copies: Sequence[GroupLog], values: Mapping[ValueKey, Struct], logs: Mapping[RemoteName, range], moved: list[MovedGroup], *, now_ms: int
 ) -> dict[share.SharePartition, share.Snapshot]:
     """Return the state of each share partition, cut at the partition's end. Those whose start was moved are added to `moved`."""
     states = _share_shard(copy.at_moment for copy in copies).states
@@ -175,7 +192,9 @@ def _share_snapshots(
     return snapshots
 
 
-def _note_share_states(values: dict[_Key, Struct], snapshots: Mapping[share.SharePartition, share.Snapshot], names: Mapping[TopicId, str]) -> None:
+def _note_share_states(
+    values: dict[ValueKey, Struct], snapshots: Mapping[share.SharePartition, share.Snapshot], names: Mapping[TopicId, str]
+) -> None:
     """Make each share group know exactly the states that are restored. The two topics were copied at different times."""
     states: dict[GroupId, dict[TopicId, set[int]]] = {key.group_id: {} for kind, key in values if kind is ShareGroupKey}
     for key, snapshot in snapshots.items():

@@ -10,16 +10,35 @@ from typing import Final, NamedTuple
 from raftlog.core.tiering import records
 from raftlog.core.tiering.segments import RemoteName, SegmentState
 from raftlog.errors import CorruptMessage, InvalidRecord, ObjectDamaged
-from raftlog.ids import GROUP_METADATA_TOPIC, INTERNAL_TOPICS, NO_NODE, SHARE_STATE_TOPIC, TRANSACTION_STATE_TOPIC, Offset, TopicPartition
+from raftlog.ids import (
+    GROUP_METADATA_TOPIC,
+    INTERNAL_TOPICS,
+    NO_NODE,
+    SHARE_STATE_TOPIC,
+    TRANSACTION_STATE_TOPIC,
+    Offset,
+    TopicName,
+    TopicPartition,
+)
 from raftlog.protocol.batches import Record, encode_batch
 from raftlog.restore.groups import GroupLog, RestoredGroups, restore_groups
 from raftlog.restore.metadata import NewTopic
 from raftlog.restore.partitions import RestoredPartition
+from raftlog.restore.rewinds import Rewound, rewind_groups
 from raftlog.restore.schemas import RestoredSchemas, restore_schemas
 from raftlog.restore.survey import Survey
-from raftlog.restore.transactions import ArchivedEnd, CoordinatorCopy, LastTransactions, TornTransactions, abort_markers, producers_of
+from raftlog.restore.transactions import (
+    SKEW_MS_MAX,
+    ArchivedEnd,
+    CoordinatorCopy,
+    LastTransactions,
+    TornTransactions,
+    abort_markers,
+    producers_of,
+)
 
 RECORDS_PER_BATCH: Final = 500
+TOMBSTONES_MS_MAX: Final = 30_000  # After the deletion of a topic, coordinators are taken to have removed its offsets within this time.
 
 
 class NewLog(NamedTuple):
@@ -50,10 +69,15 @@ def _make_plan(survey: Survey, remote_metadata: NewTopic | None, *, generation: 
     offsets, states = survey.partitions.get(GROUP_METADATA_TOPIC, []), survey.partitions.get(SHARE_STATE_TOPIC, [])
     own = [each for each in survey.all() if each.name.topic not in INTERNAL_TOPICS]
     ends = {_short(each.name): each.archived_end() for each in own if not each.is_excluded}
+    last = _last_transactions(survey, ends)
+    rewound = Rewound({}, {})
+    if survey.moment is None and last is not None:
+        copies = [each.batches for each in offsets]
+        rewound = rewind_groups(copies, last.rewinds(), deleted_ms=_recent_deletions(survey, offsets))
 
     def groups_now() -> RestoredGroups:
         read = {each.name: range(each.start_offset, each.end_offset) for each in own if each.name.topic not in survey.chosen.undeleted}
-        return restore_groups(_group_logs(offsets), _group_logs(states if offsets else []), read, now_ms=now_ms)
+        return restore_groups(_group_logs(offsets), _group_logs(states if offsets else []), read, earlier=rewound.offsets, now_ms=now_ms)
 
     groups = groups_now()
     if _continue_after_groups(own, groups):
@@ -71,7 +95,8 @@ def _make_plan(survey: Survey, remote_metadata: NewTopic | None, *, generation: 
     logs += (NewLog(name, None, fresh.get(name.topic, {}).get(name.partition, ())) for name in internal)
     if remote_metadata is not None:
         logs += _remote_metadata_logs(remote_metadata, own, now_ms=now_ms)
-    return Plan(logs, groups, schemas, _torn(survey, ends))
+    torn = [] if last is None else last.torn(rewound.applied)
+    return Plan(logs, groups, schemas, torn)
 
 
 def _remote_metadata_logs(topic: NewTopic, partitions: Sequence[RestoredPartition], *, now_ms: int) -> Iterator[NewLog]:
@@ -89,10 +114,21 @@ def _group_logs(partitions: Sequence[RestoredPartition]) -> list[GroupLog]:
     return [GroupLog(each.batches, each.moment_end) for each in partitions]
 
 
-def _torn(survey: Survey, ends: Mapping[TopicPartition, ArchivedEnd]) -> list[TornTransactions]:
-    """Return the transactions that only some partitions have. At a moment there are none."""
+def _recent_deletions(survey: Survey, offsets: Sequence[RestoredPartition]) -> dict[tuple[TopicName, int], int]:
+    """Return the deletions whose tombstones a copy of `__consumer_offsets` may lack. Its offsets know a topic only by its name."""
+    restored_ids = {topic.topic_id for topic in survey.chosen.topics.values()}
+    return {
+        (note.topic.name, each.name.partition): note.head.written_ms + SKEW_MS_MAX
+        for note in reversed(survey.deleted)
+        for each in offsets
+        if note.topic.topic_id not in restored_ids and each.complete_ms <= note.head.written_ms + TOMBSTONES_MS_MAX
+    }
+
+
+def _last_transactions(survey: Survey, ends: Mapping[TopicPartition, ArchivedEnd]) -> LastTransactions | None:
+    """Return None if all partitions are cut at a moment, where no transaction is torn."""
     if not survey.keeps_later:
-        return []
+        return None
     current = {name: end for name, end in ends.items() if name.topic not in survey.chosen.undeleted}  # A coordinator may mean a later topic.
     for each in survey.partitions.get(GROUP_METADATA_TOPIC, ()):
         end = each.archived_end()
@@ -102,7 +138,7 @@ def _torn(survey: Survey, ends: Mapping[TopicPartition, ArchivedEnd]) -> list[To
         if not each.is_excluded:
             current[_short(each.name)] = end
     coordinators = (CoordinatorCopy(each.batches, each.complete_ms) for each in survey.partitions.get(TRANSACTION_STATE_TOPIC, ()))
-    return LastTransactions(coordinators, current).torn()
+    return LastTransactions(coordinators, current)
 
 
 def _continue_after_groups(partitions: Sequence[RestoredPartition], groups: RestoredGroups) -> bool:

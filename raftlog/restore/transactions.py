@@ -13,6 +13,7 @@ several brokers. Where their difference could change an answer, the answer is "u
 from __future__ import annotations
 
 import enum
+from collections import deque
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from typing import Final, NamedTuple
@@ -20,7 +21,7 @@ from typing import Final, NamedTuple
 from raftlog.core.coordinators.transactions import records
 from raftlog.core.coordinators.transactions.transaction import BUMPING_VERSION, EPOCH_MAX, State, Transaction
 from raftlog.core.log.producers import NO_COORDINATOR_EPOCH, ProducerStates
-from raftlog.ids import ProducerId, TopicPartition
+from raftlog.ids import GROUP_METADATA_TOPIC, ProducerEpoch, ProducerId, TopicPartition
 from raftlog.protocol.batches import NO_PRODUCER_ID, iterate_batches, iterate_records
 from raftlog.protocol.control_records import encode_end_marker
 from raftlog.storage.markers import end_marker
@@ -42,6 +43,13 @@ class CoordinatorCopy(NamedTuple):
 
     batches: Iterable[bytes]
     complete_ms: int
+
+
+class Rewind(NamedTuple):
+    """The group offsets that a producer committed with this marker or a later one do not count. Markers are ordered like this tuple."""
+
+    epoch: ProducerEpoch
+    timestamp_ms: int
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -84,6 +92,7 @@ class _Owner(NamedTuple):
 
     transactional_id: str | None
     known_ms: int  # The copy has all its records up to this time.
+    unknown: Rewind  # The markers of transactions that the copy lacks are not before this.
 
 
 def producers_of(batches: Iterable[bytes]) -> ProducerStates:
@@ -120,25 +129,30 @@ class LastTransactions:
         copies = list(coordinators)
         known_ms = min((copy.complete_ms for copy in copies), default=0)
         for copy in copies:
-            self._read(copy)
-        self._no_owner = _Owner(None, known_ms)
+            self._read(copy, whole_ms=min(self._complete_ms, known_ms))  # A rewind spreads to the producers of other coordinators.
+        self._no_owner = _Owner(None, known_ms, Rewind(0, known_ms - SKEW_MS_MAX))
         self._marked: dict[ProducerId, dict[TopicPartition, int]] = {}  # The latest time that the producer's last marker may have.
         for partition, end in ends.items():
             for producer_id, state in end.producers.all():
                 if state.coordinator_epoch != NO_COORDINATOR_EPOCH:
                     self._marked.setdefault(producer_id, {})[partition] = state.last_timestamp_ms if state.transaction_start is None else end.cut_ms
 
-    def _read(self, copy: CoordinatorCopy) -> None:
+    def _read(self, copy: CoordinatorCopy, *, whole_ms: int) -> None:
         last: dict[str, tuple[Transaction, int]] = {}
+        commits: dict[str, deque[_Commit]] = {}
         for transactional_id, state, gap_count in _states(copy.batches):
             before, gaps_before = last.pop(transactional_id, (None, 0))
             if state is None:
                 continue
             last[transactional_id] = state, gap_count
-            self._owners[state.producer_id] = _Owner(transactional_id, copy.complete_ms)
-            is_recent = state.updated_ms + SKEW_MS_MAX >= self._complete_ms  # All partitions have the earlier ones.
-            if before is not None and before.state is State.PREPARE_COMMIT and is_recent:
-                self._commits.append(_Commit(transactional_id, before, state.updated_ms))
+            unknown = Rewind(state.epoch, max(copy.complete_ms, state.updated_ms) - SKEW_MS_MAX)
+            self._owners[state.producer_id] = _Owner(transactional_id, copy.complete_ms, unknown)
+            if before is not None and before.state is State.PREPARE_COMMIT:
+                recent = commits.setdefault(transactional_id, deque())
+                recent.append(_Commit(transactional_id, before, state.updated_ms))
+                is_whole = state.updated_ms + SKEW_MS_MAX < whole_ms
+                while is_whole and len(recent) > 1 and recent[0].marked_ms + 3 * SKEW_MS_MAX < before.updated_ms:  # No rewind reaches so far.
+                    recent.popleft()
             is_new = state.state is State.EMPTY and state.epoch == 0 and state.previous_producer_id == NO_PRODUCER_ID
             if gap_count > gaps_before and not is_new:
                 first_ms = 0 if before is None else before.updated_ms
@@ -147,21 +161,39 @@ class LastTransactions:
                         transactional_id=transactional_id, producer_id=state.producer_id, count=None, first_ms=first_ms, last_ms=state.updated_ms
                     )
                 )
+        self._commits += (commit for recent in commits.values() for commit in recent)
         self._commits += (_Commit(name, state, NEVER_MS) for name, (state, _) in last.items() if state.state is State.PREPARE_COMMIT)
 
-    def torn(self) -> list[TornTransactions]:
-        """Return all that may be torn, the oldest first."""
-        found = [*self._torn_commits(), *self._torn_unknown()]
+    def rewinds(self) -> dict[ProducerId, Rewind]:
+        """Return for each producer its first commit of group offsets whose records may be lost. Its groups must read that input again."""
+        found: dict[ProducerId, Rewind] = {}
+        for commit in self._commits:
+            prepared = commit.prepared
+            of_records = [one for one in prepared.partitions if one.topic != GROUP_METADATA_TOPIC]
+            if prepared.producer_id in found or len(of_records) == len(prepared.partitions):
+                continue
+            if any(_has(self._ends[one], commit) is not _Has.YES for one in of_records if one in self._ends):
+                found[prepared.producer_id] = Rewind(prepared.epoch, prepared.updated_ms - SKEW_MS_MAX)
+        for producer_id, markers_ms in self._marked.items():
+            owner = self._owners.get(producer_id, self._no_owner)
+            is_later = any(one.topic == GROUP_METADATA_TOPIC and ms + SKEW_MS_MAX >= owner.known_ms for one, ms in markers_ms.items())
+            if is_later and (owner.known_ms or owner.transactional_id):  # If nothing is known, its groups would lose all their offsets.
+                found[producer_id] = min(found.get(producer_id, owner.unknown), owner.unknown)
+        return found
+
+    def torn(self, rewinds: Mapping[ProducerId, Rewind]) -> list[TornTransactions]:
+        """Return all that may be torn, the oldest first. `rewinds` are those that were applied to the groups."""
+        found = [*self._torn_commits(rewinds), *self._torn_unknown(rewinds)]
         return sorted(found, key=lambda one: (one.first_ms, one.producer_id))
 
-    def _torn_commits(self) -> list[TornTransactions]:
+    def _torn_commits(self, rewinds: Mapping[ProducerId, Rewind]) -> list[TornTransactions]:
         found: list[TornTransactions] = []
         places: dict[ProducerId, int] = {}  # Where the producer's previous transaction is in `found`, if it is.
         for commit in self._commits:
             producer_id, time_ms = commit.prepared.producer_id, commit.prepared.updated_ms
             answers: dict[_Has, list[TopicPartition]] = {has: [] for has in _Has}
             for one in sorted(one for one in commit.prepared.partitions if one in self._ends):
-                answers[_has_marker(self._ends[one], commit)].append(one)
+                answers[_has(self._ends[one], commit, rewinds.get(producer_id) if one.topic == GROUP_METADATA_TOPIC else None)].append(one)
             present, missing, unknown = map(tuple, answers.values())
             place = places.pop(producer_id, None)
             if not (present and missing) and not (unknown and len(present + missing + unknown) > 1):
@@ -176,13 +208,14 @@ class LastTransactions:
             places[producer_id] = place
         return found
 
-    def _torn_unknown(self) -> Iterator[TornTransactions]:
+    def _torn_unknown(self, rewinds: Mapping[ProducerId, Rewind]) -> Iterator[TornTransactions]:
         """Yield the times for which the coordinator's records are missing: they were compacted, or written after its last copy."""
         for times in self._compacted:
-            if times.last_ms + SKEW_MS_MAX >= self._complete_ms:
+            whole_ms = min(self._complete_ms, rewinds.get(times.producer_id, Rewind(0, NEVER_MS)).timestamp_ms)
+            if times.last_ms + SKEW_MS_MAX >= whole_ms:
                 yield replace(times, unknown=tuple(sorted(self._marked.get(times.producer_id, ()))))
         for producer_id, markers_ms in self._marked.items():
-            name, known_ms = self._owners.get(producer_id, self._no_owner)
+            name, known_ms, _ = self._owners.get(producer_id, self._no_owner)
             first_ms, last_ms = max(known_ms - SKEW_MS_MAX, 0), max(markers_ms.values()) + SKEW_MS_MAX
             if later := tuple(sorted(one for one, time_ms in markers_ms.items() if time_ms >= first_ms)):
                 yield TornTransactions(transactional_id=name, producer_id=producer_id, count=None, first_ms=first_ms, last_ms=last_ms, unknown=later)
@@ -198,6 +231,14 @@ def _states(batches: Iterable[bytes]) -> Iterator[tuple[str, Transaction | None,
                 next_offset = record.offset + 1
                 if not header.is_control and (decoded := records.decode(record.key or b"", record.value)) is not None:
                     yield decoded.transactional_id, decoded.value, gap_count
+
+
+def _has(end: ArchivedEnd, commit: _Commit, rewind: Rewind | None = None) -> _Has:
+    """Return whether a restored partition has a transaction."""
+    has, prepared = _has_marker(end, commit), commit.prepared
+    if rewind is None or has is _Has.NO or (prepared.epoch, commit.marked_ms + SKEW_MS_MAX) < rewind:
+        return has
+    return _Has.NO if (prepared.epoch, prepared.updated_ms - SKEW_MS_MAX) >= rewind else _Has.UNKNOWN
 
 
 def _has_marker(end: ArchivedEnd, commit: _Commit) -> _Has:

@@ -18,6 +18,7 @@ from raftlog.ids import GROUP_METADATA_TOPIC, REMOTE_METADATA_TOPIC
 from raftlog.protocol.batches import Record, decode_records, encode_batch
 from raftlog.protocol.messages import ApiKey
 from raftlog.restore.expiry import expired_topics, expiry_notices, keeping_all
+from raftlog.restore.groups import MovedGroup
 from raftlog.restore.metadata import NewTopic
 from raftlog.restore.plan import Plan, make_plan
 from raftlog.restore.report import Findings, findings_of
@@ -65,6 +66,9 @@ async def test_a_group_does_not_keep_its_offset_for_the_next_topic_of_that_name(
     _, findings = await planned(scene, tmp_path)
     assert (findings.moved_groups, findings.partitions[0].end) == ([], 2)
     assert "events was deleted after the moment, so it is restored, in place of the later one with that name" in findings.notices
+    moments = {key: scene.store.objects.pop(key) for key in list(scene.store.objects) if key.startswith(MOMENTS)}
+    assert (await planned(scene, tmp_path))[1].moved_groups == [MovedGroup("g", TOPIC, 0, 2, 0, "recreated")]
+    scene.store.objects |= moments
     scene.store.set_fault(None)
     await commit(scene, 1)
     await asyncio.sleep(3 * INTERVAL_S)

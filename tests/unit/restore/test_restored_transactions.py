@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from random import Random
+from uuid import UUID
 
 import pytest
 
@@ -12,10 +13,13 @@ from raftlog.core.coordinators.groups import codec
 from raftlog.core.coordinators.groups.records import CoordinatorRecord, OffsetKey, OffsetValue
 from raftlog.core.coordinators.transactions import records
 from raftlog.core.coordinators.transactions.transaction import Transaction
+from raftlog.core.tiering.segments import RemoteName
 from raftlog.errors import InvalidProducerEpoch
 from raftlog.ids import GROUP_METADATA_TOPIC, TRANSACTION_STATE_TOPIC, TopicPartition
-from raftlog.protocol.batches import Record, decode_batch, encode_batch, parse_header
+from raftlog.protocol.batches import Record, decode_batch, decode_records, encode_batch, parse_header
 from raftlog.protocol.control_records import ControlType, control_type_of, encode_end_marker
+from raftlog.restore.groups import GroupLog, restore_groups
+from raftlog.restore.rewinds import rewind_groups
 from raftlog.restore.transactions import SKEW_MS_MAX, ArchivedEnd, CoordinatorCopy, LastTransactions, abort_markers, producers_of
 from tests.seeds import seeds
 
@@ -115,11 +119,18 @@ def restored(model: Model, *, is_whole: bool = False, is_compacted: bool = False
         logs[one], ends[one] = model.cut(one, is_whole=is_whole or (has_all_states and one == STATE))
     states = model.compacted(logs[STATE]) if is_compacted else logs[STATE]
     last = LastTransactions([CoordinatorCopy(states, ends.pop(STATE).complete_ms)], ends)
+    rewound = rewind_groups([logs[OFFSETS]], last.rewinds(), deleted_ms={})
+    groups = restore_groups(
+        [GroupLog(logs[OFFSETS])], [], {RemoteName("in", UUID(int=7), 0): range(100)}, earlier=rewound.offsets, now_ms=model.now_ms
+    )
+    values = [codec.decode(record.key, record.value) for record in decode_records(b"".join(groups.offsets[0]))]
+    offsets = {int(key.group_id[-1]): value.offset for key, value in values}
 
     def present(commit: Committed) -> set[TopicPartition]:
-        return {one for one, offset in commit.markers.items() if offset < len(logs[one])}
+        found = {one for one, offset in commit.markers.items() if offset < len(logs[one])}
+        return found if offsets.get(commit.producer_id, 0) >= commit.number else found - {OFFSETS}
 
-    return logs, last.torn(), present
+    return logs, last.torn(rewound.applied), present
 
 
 @pytest.mark.parametrize("seed", seeds(3000, short=30, long=150))
@@ -137,6 +148,14 @@ def test_every_torn_transaction_is_listed_and_what_is_said_is_true(seed: int) ->
 
 
 @pytest.mark.parametrize("seed", seeds(1000, short=10, long=50))
+def test_no_group_is_ahead_of_its_records(seed: int) -> None:
+    model = Model(seed)
+    _, _, present = restored(model)
+    for commit in model.committed:
+        assert OFFSETS not in present(commit) or present(commit) == set(commit.partitions)
+
+
+@pytest.mark.parametrize("seed", seeds(1000, short=10, long=50))
 def test_version_2_is_judged_exactly(seed: int) -> None:
     model = Model(seed)
     _, torn, present = restored(model, has_all_states=True)
@@ -149,7 +168,7 @@ def test_version_2_is_judged_exactly(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", seeds(200, short=4, long=20))
-def test_nothing_is_listed_after_a_quiet_time(seed: int) -> None:
+def test_nothing_is_listed_or_undone_after_a_quiet_time(seed: int) -> None:
     model = Model(seed, is_quiet=True)
     _, torn, present = restored(model, is_whole=True, is_compacted=seed % 2 == 0)
     assert torn == []
@@ -173,5 +192,5 @@ def test_open_transactions_are_aborted_and_their_producers_fenced(seed: int) -> 
 def test_without_the_coordinators_records_every_producer_with_a_marker_is_listed() -> None:
     model = Model(1, is_quiet=True)
     ends = {one: model.cut(one, is_whole=True)[1] for one in OUTPUTS}
-    torn = LastTransactions([], ends).torn()
+    torn = LastTransactions([], ends).torn({})
     assert [(one.transactional_id, one.producer_id, one.count, one.is_certain) for one in torn] == [(None, n, None, False) for n in range(3)]
