@@ -37,18 +37,30 @@ class ArchiveAdmin(Connected):
         """Make room in the archive, also if its store is full. Return a line for each thing that is given up.
 
         That is all moments before this call, the deleted topics, and the deleted records. None of them can be restored afterwards.
-        Then this does what `archive_now` does. With `dry_run`, it only returns the lines. Raises ClientError.
+        Before that, unless the store is full, and after it, this does what `archive_now` does.
+        With `dry_run`, it only returns the lines. Raises ClientError.
         """
         wait_s = seconds_of(wait_s, "wait_s", minimum=0, maximum=WAIT_S_MAX)
-        nodes = list(self._writable_archive())
+        reports = self._writable_archive()
+        nodes = list(reports)
         if dry_run:
             return [line for node in nodes for line in self._lines(node, archive_questions.FREEABLE, wait_s)]
+        if not _is_full(reports):
+            self._archive_unless_full(wait_s, on_progress)
         lines = self._order_all(nodes, archive_questions.FREE, wait_s)
         # The brokers report a full store until their next attempt has worked.
         self._archive_now(wait_s, on_progress, fatal_kinds=(REFUSED,))
         # The moment that was the newest one may lack records now.
         self._order_all(nodes, archive_questions.FREE_MOMENTS, wait_s)
         return lines
+
+    def _archive_unless_full(self, wait_s: float, on_progress: OnProgress | None) -> None:
+        """Record a moment before the deletions. The present one may need purged input whose output it lacks."""
+        try:
+            self._archive_now(wait_s, on_progress, fatal_kinds=(REFUSED, FULL))
+        except ClientError as error:
+            if not _is_full(self._writable_archive()):
+                raise ClientError(f"{error}. Nothing was given up") from None
 
     def _order_all(self, nodes: Sequence[int], what: str, wait_s: float) -> list[str]:
         lines: list[str] = []
@@ -108,6 +120,10 @@ class ArchiveAdmin(Connected):
                 if partition.leader_id < 0:
                     return f"{topic.name}-{partition.partition_index} has no leader"
         return None
+
+
+def _is_full(reports: Mapping[int, ArchiveReport]) -> bool:
+    return any(problem.kind == FULL for report in reports.values() for problem in report.problems)
 
 
 def _check_problems(reports: Mapping[int, ArchiveReport], fatal_kinds: Sequence[str]) -> None:

@@ -1,0 +1,48 @@
+"""`free_archive` deletes before it records only if the store is full."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+from unittest import mock
+
+import pytest
+
+from raftlog.admin.archive import ArchiveAdmin
+from raftlog.client.errors import ClientError
+from raftlog.protocol.archive_questions import FREE, FREE_MOMENTS, NOW
+from raftlog.protocol.archive_report import FULL
+
+
+@pytest.mark.parametrize(
+    ("store", "expected"),
+    [
+        ("has room", [NOW, FREE, NOW, FREE_MOMENTS]),
+        ("is full", [FREE, NOW, FREE_MOMENTS]),
+        ("fills up", [NOW, FREE, NOW, FREE_MOMENTS]),
+        ("is held back", [NOW]),
+    ],
+)
+def test_a_moment_is_recorded_before_the_deletions(store: str, expected: list[str]) -> None:
+    full = SimpleNamespace(kind=FULL)
+    report = SimpleNamespace(problems=[full] if store == "is full" else [])
+    steps: list[str] = []
+
+    def archive_now(*_: object, **__: object) -> None:
+        steps.append(NOW)
+        if steps == [NOW] and store != "has room":
+            report.problems += [full] if store == "fills up" else []
+            raise ClientError("the archive is not complete")
+
+    admin = object.__new__(ArchiveAdmin)
+    with mock.patch.multiple(
+        admin,
+        _writable_archive=lambda: {1: report},
+        _archive_now=archive_now,
+        _order_all=lambda _nodes, what, _wait_s: steps.append(what),
+    ):
+        if store == "is held back":
+            with pytest.raises(ClientError, match="Nothing was given up"):
+                admin.free_archive()
+        else:
+            admin.free_archive()
+    assert steps == expected
