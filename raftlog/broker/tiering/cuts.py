@@ -53,6 +53,7 @@ class _Open:
     start_offset: Offset
     tiered_end: Offset  # Remote segments had the records below it when the start was noted.
     end: _End | None = None
+    is_overdue: bool = False  # DeleteRecords has waited for it in vain, and does not wait again.
 
 
 @dataclass(slots=True, kw_only=True)
@@ -295,10 +296,18 @@ class Cuts:
         """Let DeleteRecords wait a little for the uploads of a moment. Otherwise a program that purges often would prevent all moments."""
         clock = self._archive.clock
         end_ms = clock.monotonic_ms() + min(DELETION_WAIT_MS_MAX, timeout_ms // 2)
-        while clock.monotonic_ms() < end_ms:
-            if self._recording is None or self._recording.open.keys().isdisjoint(partitions):
-                return
+        has_waited = False
+        while (awaited := self._awaited(partitions)) and clock.monotonic_ms() < end_ms:
+            has_waited = True
             await asyncio.sleep(UPLOAD_LOOK_MS_MIN / 1000)
+        for cut in awaited:
+            cut.is_overdue = has_waited
+
+    def _awaited(self, partitions: Collection[TopicPartition]) -> list[_Open]:
+        if self._recording is None:
+            return []
+        cuts = map(self._recording.open.get, partitions)
+        return [cut for cut in cuts if cut is not None and not cut.is_overdue]
 
 
 def _require_alive(recording: _Recording) -> None:
