@@ -275,7 +275,10 @@ class _Goals:
 
 
 def _undo_lowered_retentions(chosen: Chosen, settings: Settings, earlier: MetadataImage, earlier_settings: Settings) -> None:
-    """Give topics the retention of the moment if it was lowered since. Otherwise the new cluster would delete what the moment has."""
+    """Give topics the retention and the cleanup policy of the moment if they remove more now.
+
+    Otherwise the new cluster would delete what the moment has.
+    """
     for name, topic in list(chosen.topics.items()):
         if topic.topic_id not in earlier.topic_names:
             continue
@@ -283,6 +286,11 @@ def _undo_lowered_retentions(chosen: Chosen, settings: Settings, earlier: Metada
         before = TopicConfig.resolve(earlier_settings, earlier.topic_configs(name))
         limits = (("retention.ms", now.retention_ms, before.retention_ms), ("retention.bytes", now.retention_bytes, before.retention_bytes))
         lowered = {config: str(former) for config, limit, former in limits if limit >= 0 and not 0 <= former <= limit}
+        may_return = not (now.remote_storage_enable and "compact" in before.cleanup_policy)
+        if may_return and not set(now.cleanup_policy) <= set(before.cleanup_policy):
+            topic = topic._replace(configs={**topic.configs, "cleanup.policy": ",".join(before.cleanup_policy)})
+            chosen.topics[name] = topic
+            chosen.notices.append(f"cleanup.policy of {name} was changed after the moment, so it has its former value")
         if lowered:
             chosen.topics[name] = topic._replace(configs={**topic.configs, **lowered})
             chosen.notices.append(f"{' and '.join(lowered)} of {name} was lowered after the moment, so it has its former value")

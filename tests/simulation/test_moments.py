@@ -96,6 +96,32 @@ async def test_a_topic_stays_if_it_was_deleted_or_its_retention_lowered_after_th
 
 
 @on_stage()
+async def test_a_topic_is_not_compacted_if_it_became_so_after_the_moment(scene: Scene) -> None:
+    program = await with_work(scene, COPIED)
+    hold_uploads(scene, "done")
+    await program.write("done", values(0))
+    await scene.configure(TOPIC_CONFIGS, "work", cleanup_policy="compact")
+    await asyncio.sleep(INTERVAL_S)
+    restored, findings = await restore(scene.store, Selection())
+    assert restored.cluster.newest.topic_configs("work")["cleanup.policy"] == "delete"
+    assert "cleanup.policy of work was changed after the moment" in str(findings.notices)
+
+
+@on_stage()
+async def test_only_one_deletion_waits_for_an_upload_that_is_stuck(scene: Scene) -> None:
+    program, loop = await with_work(scene, TIERED), scene.cluster.loop
+    hold_uploads(scene, "work")
+    await program.write("work", values(6))
+    await asyncio.sleep(INTERVAL_S)
+    waits_s = []
+    for offset in (1, 2):
+        start_s = loop.time()
+        await program.purge("work", offset)
+        waits_s.append(round(loop.time() - start_s))
+    assert waits_s == [2, 0]
+
+
+@on_stage()
 async def test_an_open_transaction_holds_the_moment_back_and_costs_other_topics_nothing(scene: Scene) -> None:
     async def stay_open() -> bool:
         await producer.write("done", 0, values(0))
