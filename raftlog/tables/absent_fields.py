@@ -1,6 +1,7 @@
 """A table has null where a record had no field. These functions leave such nulls out again, so that the row fits a schema.
 
 Only the fields of structs can be absent. A null in a list, in a map or in a column of JSON is a value, and stays.
+In Avro, a record that is older than a field has the field's default in place of null.
 """
 
 from __future__ import annotations
@@ -12,6 +13,8 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 from pyarrow import types
 
+from raftlog.records.formats.avro_writer import Writer
+from raftlog.records.formats.problems import VALUES_MAX, BeyondLimit, Mismatch
 from raftlog.records.formats.values import parsed
 from raftlog.registry.formats.avro_types import AvroField, AvroType
 from raftlog.text import exact_json
@@ -21,7 +24,7 @@ from .formats.types import Type
 from .rows import LISTS, is_one_of
 
 Place: TypeAlias = tuple[str | int, ...]  # The names and indexes that lead to a field.
-IsAbsent: TypeAlias = Callable[[Place, dict[str, Any]], bool]  # It takes the place of a null, and the object that has it.
+IsAbsent: TypeAlias = Callable[[Place, dict[str, Any]], bool]  # It takes the place of a field, and the object that has it.
 
 SCHEMAS_KEPT_MAX: Final = 16
 
@@ -33,6 +36,10 @@ class Cell(NamedTuple):
     type: Type
 
     def without(self, is_absent: IsAbsent) -> bytes:
+        """Leave out some of the nulls."""
+        return self.without_fields(lambda place, fields: fields[str(place[-1])] is None and is_absent(place, fields))
+
+    def without_fields(self, is_absent: IsAbsent) -> bytes:
         return exact_json.dumps(_without(parsed(self.text), self.type, is_absent, ()))
 
 
@@ -62,9 +69,34 @@ def with_defaults(cell: Cell, schema: Any) -> bytes:
     return cell.without(is_absent)
 
 
+def without_later_fields(cell: Cell, older: Any, newest: Any) -> bytes:
+    """Return the form for an older Avro schema. It lacks the later fields that have only their defaults."""
+
+    def is_absent(place: Place, fields: dict[str, Any]) -> bool:
+        if _avro_field(older.root, place) is not None:
+            return False
+        value = fields[str(place[-1])]
+        return value is None or _is_default(value, _avro_field(newest.root, place), newest)
+
+    return cell.without_fields(is_absent)
+
+
+def _is_default(value: Any, field: AvroField | None, schema: Any) -> bool:
+    # With an alias, the older schema may have the field under another name.
+    if field is None or not field.has_default or field.aliases:
+        return False
+    # A default has another JSON than a value, so their bytes are compared.
+    holder = AvroType("record", {}, fields=[field])
+    try:
+        default = Writer(schema.types, VALUES_MAX).whole(holder, {})
+        return Writer(schema.types, VALUES_MAX).whole(holder, {field.name: value}) == default
+    except (Mismatch, BeyondLimit):
+        return False
+
+
 def _without(value: Any, kind: Type, is_absent: IsAbsent, place: Place) -> Any:
     if isinstance(value, dict) and types.is_struct(kind):
-        kept = (name for name in value if value[name] is not None or not is_absent((*place, name), value))
+        kept = (name for name in value if not is_absent((*place, name), value))
         return {name: _without(value[name], kind.field(name).type, is_absent, (*place, name)) for name in kept}
     if isinstance(value, dict) and types.is_map(kind):
         return {name: _without(item, kind.item_type, is_absent, (*place, name)) for name, item in value.items()}

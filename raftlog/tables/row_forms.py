@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from raftlog.client.errors import InvalidArgument
 from raftlog.records.codec import Part, SchemaId, Unconvertible
 
-from .absent_fields import Cell, as_absent, with_defaults
+from .absent_fields import Cell, as_absent, with_defaults, without_later_fields
 from .decoding import kind_of
 from .targets import Target, Texts
 
@@ -80,11 +80,16 @@ class RowForms:
         chosen = versions.chosen
         yield from _forms(chosen, self.texts, row)
         for version in versions.older:
-            if (texts := self._texts_for(version)) is not None:
-                yield from _forms(version, texts, row)
+            texts = self._texts_for(version)
+            if texts is None:
+                continue
+            yield from _forms(version, texts, row)
+            text = texts.rows[row]
+            if _has_avro_fields(chosen) and _has_avro_fields(version) and text is not None:
+                yield version.id, without_later_fields(Cell(text, texts.type), version.schema, chosen.schema)
         # This comes last, because the row would be read with the default in place of its null.
         text = self.texts.rows[row]
-        if chosen.target.is_avro and not chosen.target.is_bare and text is not None:
+        if _has_avro_fields(chosen) and text is not None:
             yield chosen.id, with_defaults(Cell(text, self.texts.type), chosen.schema)
 
     def _texts_for(self, version: Version) -> Texts | None:
@@ -94,6 +99,10 @@ class RowForms:
             except InvalidArgument:
                 self._older_texts[version.id] = None
         return self._older_texts[version.id]
+
+
+def _has_avro_fields(version: Version) -> bool:
+    return version.target.is_avro and not version.target.is_bare
 
 
 def _forms(version: Version, texts: Texts, row: int) -> Iterator[tuple[SchemaId, bytes]]:
