@@ -64,7 +64,7 @@ def test_a_declared_time_checks_the_unit_of_an_avro_number(avro_topic: Callable[
     topic = avro_topic("long", NOON_MS)
     found, warning = sql(f"select x from {topic}", "--types", "x=timestamp")
     assert found == [None]
-    assert "seems to have another unit; --types 'x=timestamp(ms)' would hold it" in warning
+    assert "it has another unit; --types 'x=timestamp(ms)' would hold it" in warning
     assert read(topic, types="x=timestamp(ms)")["x"].to_pylist() == [NOON]
     found, warning = sql(f"select x from {avro_topic('int', 1, 20260131)}", "--types", "x=date")
     assert found == ["1970-01-02", None]

@@ -201,6 +201,7 @@ class Shop:
 
     def check_retention(self) -> None:
         """Let the retention delete all that Kafka has tiered."""
+        self.admin.alter_configs("broker", "default", configs={"archive.history.ms": 0})  # Otherwise deleted records stay for a day.
         self.admin.alter_configs("topic", ORDERS, configs={"retention.bytes": 2 * 2**20})
         eventually(lambda: not self.manifests(of_kafka=True), "the retention")
         self.admin.alter_configs("topic", ORDERS, configs={"retention.bytes": -1})

@@ -86,6 +86,7 @@ def test_a_new_replica_copies_only_the_local_tail_and_can_lead(cluster: Cluster)
 def test_retention_deletes_from_the_archive(cluster: Cluster, tmp_path: Path) -> None:
     fill(cluster)
     with Admin(cluster.bootstrap_servers, timeout_s=TIMEOUT_S) as admin:
+        admin.alter_configs("broker", "default", configs={"archive.history.ms": 0})  # Otherwise deleted records stay for a day.
         admin.alter_configs("topic", "orders", configs={"retention.bytes": "1000000"})
     cluster.wait_until(lambda: all(log_of(cluster, node_id).earliest_offset > COUNT / 2 for node_id in cluster.running))
     log = log_of(cluster, cluster.leader_of("orders"))

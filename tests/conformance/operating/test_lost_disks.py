@@ -122,12 +122,18 @@ def test_a_removed_segment_comes_back_from_the_other_replicas(operator):
     cluster = operator.cluster
     operator.fill("min.insync.replicas=1", "segment.bytes=1048576")
     cluster.stop()
-    segment = sorted(operator.disk(1).glob("orders-0/*.log"))[1]
-    content = segment.read_bytes()
-    segment.unlink()
+
+    def segments():
+        return sorted(operator.disk(1).glob("orders-0/*.log"))
+
+    def batches():  # The repair may put them into other files.
+        return b"".join(segment.read_bytes() for segment in segments())
+
+    stored = batches()
+    segments()[1].unlink()
     cluster.start()
     cluster.wait_ready()
-    eventually(lambda: segment.read_bytes() == content, "the repair", ignoring=FileNotFoundError)
+    eventually(lambda: batches() == stored, "the repair", ignoring=FileNotFoundError)
     operator.until_healthy()
 
 

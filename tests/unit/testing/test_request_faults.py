@@ -15,6 +15,7 @@ from raftlog.network.peers import PeerConnection, PeerUnreachable
 from raftlog.protocol.apis import ApiKey, api_name
 from raftlog.protocol.batches import Record, encode_batch
 from raftlog.protocol.schemas import FieldSpec, api_message
+from raftlog.server.apis.repair import UNADVERTISED
 from raftlog.testing import Cluster
 from raftlog.testing.faults.requests import BY_TOPIC
 from raftlog.testing.transcripts.facts import facts_of
@@ -109,7 +110,7 @@ def test_a_whole_request_fails(cluster: Cluster) -> None:
 
     advertised = cluster.run(lambda: cluster.running_nodes[0].broker.router.advertised)  # type: ignore[union-attr]
     logins = {ApiKey.SASL_HANDSHAKE, ApiKey.SASL_AUTHENTICATE, ApiKey.API_VERSIONS}
-    whole = [api_key for api_key in advertised if api_key not in BY_TOPIC | logins]
+    whole = [api_key for api_key in advertised if api_key not in BY_TOPIC | logins | set(UNADVERTISED)]
     for api_key in whole:
         cluster.fail(api_name(api_key), error="POLICY_VIOLATION")
     cluster.call(ask_all())
