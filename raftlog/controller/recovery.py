@@ -66,7 +66,9 @@ class Recovery:
         for number, log in enumerate(request.logs, 1):
             name = TopicPartition(image.topic_names.get(log.topic_id) or "", log.partition_index)
             if leaderless(image, name):
-                report = Report(request.broker_epoch, log.leader_epoch, LogEnd(log.last_epoch, log.end_offset), log.was_durable, log.is_doubtful)
+                end = LogEnd(log.last_epoch, log.end_offset)
+                epochs = tuple((each.epoch, each.start_offset) for each in log.uncommitted_epochs)
+                report = Report(request.broker_epoch, log.leader_epoch, end, log.was_durable, log.is_doubtful, epochs)
                 self.reports.setdefault((log.topic_id, name.partition), {})[request.broker_id] = report
                 self._leaderless.setdefault(name, None)
                 names.append(name)

@@ -37,6 +37,13 @@ def most_complete(ends: Mapping[NodeId, LogEnd]) -> NodeId:
 
 
 @dataclass(frozen=True, kw_only=True)
+class ReportedEpoch:
+    __flexible__: ClassVar[bool] = True
+    epoch: int = field(metadata={"kafka_type": "int32"})
+    start_offset: int = field(metadata={"kafka_type": "int64"})
+
+
+@dataclass(frozen=True, kw_only=True)
 class ReportedLog:
     __flexible__: ClassVar[bool] = True
     topic_id: UUID = field(metadata={"kafka_type": "uuid"})
@@ -46,6 +53,8 @@ class ReportedLog:
     end_offset: int = field(metadata={"kafka_type": "int64"})
     was_durable: bool = field(metadata={"kafka_type": "bool"})
     is_doubtful: bool = field(metadata={"kafka_type": "bool"})
+    # The epochs of the records above the high watermark. Earlier releases neither send nor read them.
+    uncommitted_epochs: tuple[ReportedEpoch, ...] = field(metadata={"tag": 0}, default=())
 
 
 @dataclass(frozen=True, kw_only=True)

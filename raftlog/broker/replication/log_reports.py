@@ -25,6 +25,7 @@ from raftlog.storage.manager import LogManager
 
 REQUEST_TIMEOUT_MS: Final = 5_000
 LOGS_PER_REQUEST_MAX: Final = 500  # They take 3 ms to encode.
+EPOCHS_MAX: Final = 8  # Of one log. A log has more only if its high watermark was lost.
 PARTITIONS_PER_SLICE: Final = 500  # Looked at in one turn of the event loop.
 PAUSE_MS_PER_PARTITION: Final = 0.05  # Between two rounds, so that they take a small share of the time with thousands of partitions.
 RETRY_PAUSE_MS: Final = 500
@@ -137,4 +138,14 @@ class LogReports(OccasionalWork):
             "end_offset": log.log_end_offset,
             "was_durable": partition.name in self._logs.standing.durable,
             "is_doubtful": partition.name in self._logs.standing.doubtful,
+            "uncommitted_epochs": _uncommitted_epochs(partition),
         }
+
+
+def _uncommitted_epochs(partition: Partition) -> list[dict[str, int]]:
+    """Return the epochs of the records above the high watermark. Only there can a log diverge."""
+    epochs, end_offset = partition.log.epochs, partition.log.log_end_offset
+    if partition.high_watermark >= end_offset:
+        return []
+    starts = [partition.high_watermark, *epochs.starts_between(partition.high_watermark, end_offset)]
+    return [{"epoch": epochs.epoch_at(start), "start_offset": start} for start in starts[-EPOCHS_MAX:]]

@@ -7,6 +7,9 @@ Brokers report where their logs of such partitions end. The logs are compared by
 - all replicas have reported, and none of these has a doubtful log. Then no copy exists that has more committed records. A replica that left
   the ISR earlier counts, too: it may have on its disk what the others had only in memory.
 
+A replica that left the ISR earlier can't win if its log diverges from one of theirs. It may be a deposed leader: its last epoch is the
+newest, but the next leader has committed older records at the same offsets, and has written none of its own (figure 8 of the Raft paper).
+
 After the recovery of a quorum, to which the operator has consented, nobody knows who was in sync. `last_known_elr` then has all replicas
 that still have their disks, and all of them must report.
 
@@ -28,7 +31,7 @@ from raftlog.core.metadata import records as r
 from raftlog.core.metadata.features import LOG_REPORTS_FEATURE
 from raftlog.core.metadata.image import MetadataImage, Partition
 from raftlog.errors import ErrorCode
-from raftlog.ids import NO_NODE, BrokerEpoch, LeaderEpoch, NodeId, TopicId, TopicPartition
+from raftlog.ids import NO_LEADER_EPOCH, NO_NODE, BrokerEpoch, LeaderEpoch, NodeId, Offset, TopicId, TopicPartition
 from raftlog.protocol.log_ends import LogEnd, most_complete
 
 PREFERRED: Final = 0  # The types of ElectLeaders.
@@ -44,6 +47,14 @@ class Report(NamedTuple):
     end: LogEnd
     was_durable: bool = False
     is_doubtful: bool = False
+    uncommitted_epochs: tuple[tuple[LeaderEpoch, Offset], ...] = ()  # With their first offsets.
+
+    def diverges_from(self, other: LogEnd) -> bool:
+        """True if this log is known to have records that the other one contradicts."""
+        epochs = [epoch for epoch, start in self.uncommitted_epochs if start < other.end_offset]
+        if not epochs or NO_LEADER_EPOCH in (epochs[-1], other.last_epoch):
+            return False
+        return epochs[-1] != other.last_epoch
 
 
 Reports: TypeAlias = Mapping[tuple[TopicId, int], Mapping[NodeId, Report]]
@@ -85,7 +96,8 @@ class Candidates:
         A log of unknown length wins if all others are empty. That of the last leader also wins unless another one is proven complete, as in
         Kafka: the others set aside what it lacks, which it could not do for them.
         """
-        ends = {node_id: self.reports[node_id].end for node_id in self.able if node_id in self.reports}
+        known = [node_id for node_id in self.able if node_id in self.reports]
+        ends = {node_id: self.reports[node_id].end for node_id in known if not self._is_stale(node_id, among=known)}
         best = most_complete(ends)
         preferred = self.partition.preferred_leader
         if preferred in self._members and preferred in ends and ends[preferred] == ends[best] and not self.reports[preferred].is_doubtful:
@@ -97,6 +109,8 @@ class Candidates:
 
     def is_proven(self, winner: NodeId) -> bool:
         """True if no replica can have a committed record that `winner` lacks."""
+        if self._is_stale(winner, among=self.reports):
+            return False
         if self._has_durable_proof(winner):
             return True
         partition = self.partition
@@ -104,6 +118,13 @@ class Candidates:
         if partition.isr or partition.elr or not self._members or self.awaits_reports or any(node_id not in self.able for node_id in needed):
             return False
         return all(node_id in self._mute or not self.reports[node_id].is_doubtful for node_id in self._members)
+
+    def _is_stale(self, node_id: NodeId, *, among: Iterable[NodeId]) -> bool:
+        """True if a replica was out of sync, and diverges from one of these that was in sync."""
+        if node_id in self._members or node_id not in self.reports:
+            return False
+        in_sync = [self.reports[other] for other in among if other in self._members]
+        return any(self.reports[node_id].diverges_from(other.end) for other in in_sync if not other.is_doubtful)
 
     def _has_durable_proof(self, winner: NodeId) -> bool:
         proofs = [report for node_id in self._members if (report := self.reports.get(node_id)) and report.was_durable and not report.is_doubtful]
