@@ -16,8 +16,8 @@ from .facts import Damage
 from .findings import NAMED_MAX, Fix, listed, verb
 
 MEANING = (
-    "The file has the id of the topic. After a clean stop, the node can't use this log directory. "
-    "After a crash, it removes the file, and may set the records of the partition aside."
+    "The file has the id of the topic. The node writes it again if another file has a copy of the id. "
+    "Otherwise it sets the records of the partition aside."
 )
 
 

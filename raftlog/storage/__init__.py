@@ -27,6 +27,7 @@ index_checks.py         compares the index entries that are used with their batc
 steps.py, scanning.py   reads from the page cache or the disk; all batches of a file
 consumer_reads.py       reads for consumers, which need a record to move on
 lending.py, file_ranges.py  large reads that are sent without a copy, and what that means for truncations
+log_identity.py         which topic a log belongs to, if its files disagree
 loading.py              opens a log, and repairs it after a crash
 flushing.py             what of a log is on disk
 flush_marks.py          how much of its active segment a start after a crash need not check

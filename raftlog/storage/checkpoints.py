@@ -1,6 +1,10 @@
 """The small text files of a data directory, in Kafka's formats.
 
 Each `parse` raises ValueError; `read` names the path in a StorageError.
+
+A checkpoint counts only for the topic id that it was written for: the topic may have been deleted and
+created again since. So each offset has a tag with a part of the id, and the leader epochs have the
+whole id. What Apache Kafka or an earlier release has written has no tags, and counts for any id.
 """
 
 from __future__ import annotations
@@ -10,9 +14,11 @@ import json
 import logging
 import uuid
 from collections.abc import Callable, Container, Iterable, Mapping
+from functools import lru_cache
+from types import MappingProxyType
 from typing import Final, NamedTuple, TypeVar
 
-from raftlog.core.log.checkpoint_text import format_checkpoint, format_lines, parse_checkpoint, with_checksum
+from raftlog.core.log.checkpoint_text import as_white_space, format_lines, from_white_space, parse_checkpoint, tags_in, with_checksum
 from raftlog.core.log.epochs import EpochCache
 from raftlog.environment import Buffer, Files
 from raftlog.errors import StorageError
@@ -32,6 +38,11 @@ CLEAN_SHUTDOWN: Final = ".kafka_cleanshutdown"
 LOCK: Final = ".lock"
 
 LOGS_WITHOUT_PAUSE_MAX: Final = 500
+TAG_BITS: Final = 32
+TOPIC_ID_BITS: Final = 128
+TAGS_KEPT_MAX: Final = 50_000
+NO_TAGS: Final[Mapping[TopicPartition, str]] = MappingProxyType({})
+OF_ANOTHER_TOPIC: Final = "it was written for another topic with the same name"
 
 Content = TypeVar("Content")
 
@@ -82,30 +93,84 @@ async def pause_if_many(log_count: int) -> None:
         await asyncio.sleep(0)
 
 
-def format_offsets(offsets: Mapping[TopicPartition, Offset]) -> bytes:
-    lines = [f"{name[0]} {name[1]} {offsets[name]}" for name in sorted(offsets)]  # 9,000 logs: 4 ms.
+def tag_of(topic_id: TopicId) -> str:
+    """Return what follows the offsets of this topic. It is empty for NO_UUID."""
+    return _tag_of(topic_id.int)
+
+
+@lru_cache(TAGS_KEPT_MAX)
+def _tag_of(number: int) -> str:
+    return as_white_space(number, bits=TAG_BITS) if number else ""
+
+
+def is_other_topic(tag: str, topic_id: TopicId) -> bool:
+    """True if both are known, and differ."""
+    return bool(tag) and tag_of(topic_id) not in (tag, "")
+
+
+def format_offsets(offsets: Mapping[TopicPartition, Offset], tags: Mapping[TopicPartition, str] = NO_TAGS) -> bytes:
+    lines = [f"{name[0]} {name[1]} {offsets[name]}{tags.get(name, '')}" for name in sorted(offsets)]  # 9,000 logs: 5 ms.
     return with_checksum(format_lines(lines)).encode()
 
 
-def format_epochs(entries: Iterable[tuple[LeaderEpoch, Offset]]) -> bytes:
-    return with_checksum(format_checkpoint(entries)).encode()
+def format_epochs(entries: Iterable[tuple[LeaderEpoch, Offset]], topic_id: TopicId) -> bytes:
+    lines = [f"{epoch} {start_offset}" for epoch, start_offset in entries]
+    if lines and topic_id != NO_UUID:
+        lines[0] += as_white_space(topic_id.int, bits=TOPIC_ID_BITS)
+    return with_checksum(format_lines(lines)).encode()
 
 
-def read_epochs(files: Files, path: str) -> EpochCache:
+def topic_id_of_epochs(text: str) -> TopicId:
+    """Return the id that a leader-epoch-checkpoint was written for, or NO_UUID."""
+    parse_checkpoint(text)
+    return _topic_id_in(text)
+
+
+def _topic_id_in(text: str) -> TopicId:
+    tags = tags_in(text, bits=TOPIC_ID_BITS)
+    return uuid.UUID(int=from_white_space(tags[0])) if tags and tags[0] else NO_UUID
+
+
+def parse_epochs(text: str, topic_id: TopicId) -> EpochCache:
+    epochs = EpochCache.from_text(text)
+    if topic_id != NO_UUID and _topic_id_in(text) not in (topic_id, NO_UUID):
+        raise ValueError(OF_ANOTHER_TOPIC)
+    return epochs
+
+
+def read_epochs(files: Files, path: str, topic_id: TopicId) -> EpochCache:
     """Return the content of a leader-epoch-checkpoint, which is empty if there is none. Raises StorageError."""
-    return read(files, path, EpochCache.from_text) if files.exists(path) else EpochCache()
+    return read(files, path, lambda text: parse_epochs(text, topic_id)) if files.exists(path) else EpochCache()
 
 
 def parse_offsets(text: str) -> dict[TopicPartition, Offset]:
     return {TopicPartition(topic, int(partition)): int(offset) for topic, partition, offset in parse_checkpoint(text)}
 
 
+class TaggedOffsets(NamedTuple):
+    """The content of a checkpoint of a log directory."""
+
+    offsets: dict[TopicPartition, Offset]
+    tags: dict[TopicPartition, str]
+
+    @classmethod
+    def parse(cls, text: str) -> TaggedOffsets:
+        offsets = parse_offsets(text)
+        tags = tags_in(text, bits=TAG_BITS)
+        is_unique = len(tags) == len(offsets)  # Only somebody's edit names a log twice.
+        return cls(offsets, dict(zip(offsets, tags, strict=True)) if is_unique else {})
+
+
 class OffsetCheckpoints:
     """The files of one log directory that hold an offset for each of its logs."""
 
-    def __init__(self, files: Files, directory: str) -> None:
+    def __init__(self, files: Files, directory: str, *, tags: Callable[[], Mapping[TopicPartition, str]] = dict) -> None:
+        """`tags` returns those of the logs that are open."""
         self._files = files
         self._directory = directory
+        self._tags = tags
+        self.read_tags: dict[str, Mapping[TopicPartition, str]] = {}  # Of each file that was read. Clear it when the logs are open.
+        self._mistagged: set[str] = set()  # These files are written again even if their offsets stay the same.
         self._written: dict[str, dict[TopicPartition, Offset]] = {}  # The content of each file.
         self.frozen: dict[TopicPartition, dict[str, Offset]] = {}  # See `freeze`. Remove a log from here to end that.
         self.rebuilt: list[RebuiltFile] = []  # The repair reports them, and empties the list.
@@ -121,31 +186,47 @@ class OffsetCheckpoints:
             self._written[name] = {}
             return {}
         try:
-            self._written[name] = read(self._files, path, parse_offsets)
+            self._written[name], self.read_tags[name] = read(self._files, path, TaggedOffsets.parse)
         except StorageError as error:
             logger.warning("a damaged checkpoint is written again: %s", error)
             self.rebuilt.append(RebuiltFile(path, "it can't be read, or differs from its checksum"))
             return {}
         return self._written[name]
 
+    def reject_others(self, log: TopicPartition, topic_id: TopicId) -> list[str]:
+        """Return the files that were read with an offset of another topic for this log. The next write replaces them."""
+        names = [name for name, tags in self.read_tags.items() if is_other_topic(tags.get(log, ""), topic_id)]
+        self.rebuilt += [RebuiltFile(f"{self._directory}/{name}", OF_ANOTHER_TOPIC) for name in names if name not in self._mistagged]
+        self._mistagged.update(names)
+        return names
+
+    def retag(self) -> None:
+        """A log has got another topic id. The next write replaces each file."""
+        self._mistagged.update(self._written)
+
     async def restore(self) -> None:
         """Write the files again that do not have what was last written to them. Raises StorageError."""
         for name in list(self._written):
             async with self._writing:
                 path = f"{self._directory}/{name}"
-                await pause_if_many(len(self._written.get(name, ())))
-                if name not in self._written or self._has(path, self._written[name]):
+                tags = self._tags()
+                await pause_if_many(len(tags))
+                if name not in self._written or self._has(path, self._written[name], tags):
                     continue
                 self.rebuilt.append(RebuiltFile(path, "it differs from what this node has written"))
                 await self._replace(name, self._written[name])
 
-    def _has(self, path: str, offsets: Mapping[TopicPartition, Offset]) -> bool:
+    def _has(self, path: str, offsets: Mapping[TopicPartition, Offset], tags: Mapping[TopicPartition, str]) -> bool:
         if not self._files.exists(path):
             return not offsets
         try:
-            return self._files.read(path) == format_offsets(offsets) or read(self._files, path, parse_offsets) == offsets
+            if self._files.read(path) == format_offsets(offsets, tags):
+                return True
+            stored = read(self._files, path, TaggedOffsets.parse)
         except StorageError:
             return False
+        is_mistagged = any(tag and tags.get(log, "") not in (tag, "") for log, tag in stored.tags.items())
+        return stored.offsets == offsets and not is_mistagged
 
     def freeze(self, log: TopicPartition) -> None:
         """Keep the offsets that the files have for a log, whatever is written later. A start then finds it as after a crash at this moment."""
@@ -156,17 +237,19 @@ class OffsetCheckpoints:
         async with self._writing:
             if self.frozen:
                 offsets = {**offsets, **{log: kept[name] for log, kept in self.frozen.items() if name in kept}}
-            if self._written.get(name) != offsets:
+            if self._written.get(name) != offsets or name in self._mistagged:
                 await self._replace(name, offsets)
 
     async def _replace(self, name: str, offsets: Mapping[TopicPartition, Offset]) -> None:
         path = f"{self._directory}/{name}"
         written = self._written[name] = dict(offsets)  # At once: `forget` must know what may be on disk.
+        tags = self._tags()
+        self._mistagged.discard(name)
         try:
             await pause_if_many(len(written))  # For `forget`, this is the same as a thread that begins late.
-            await self._files.replace_later(path, format_offsets(written))
+            await self._files.replace_later(path, format_offsets(written, tags))
             if written is not self._written[name]:  # `forget` has removed a log, and the thread may have put it back.
-                await self._files.replace_later(path, format_offsets(self._written[name]))
+                await self._files.replace_later(path, format_offsets(self._written[name], tags))
         except BaseException:
             del self._written[name]
             raise
@@ -180,7 +263,7 @@ class OffsetCheckpoints:
         for name, offsets in self._written.items():
             if topic_partition in offsets:
                 kept = {log: offset for log, offset in offsets.items() if log in known or log in self.frozen}
-                self._files.replace(f"{self._directory}/{name}", format_offsets(kept))
+                self._files.replace(f"{self._directory}/{name}", format_offsets(kept, self._tags()))
                 self._written[name] = kept
 
 

@@ -28,6 +28,7 @@ from raftlog.storage.file_systems import worth_syncing
 from raftlog.storage.handles import OpenFiles, PartitionDirectory
 from raftlog.storage.loading import sync_recovered
 from raftlog.storage.log import Log
+from raftlog.storage.log_identity import LogIdentity, identify
 from raftlog.storage.new_logs import NewLogs
 from raftlog.storage.segment import Segment
 from raftlog.storage.segment_counts import lacks_segments
@@ -58,6 +59,8 @@ class LogDirectory(DirectoryCheckpoints):
         self._left: dict[TopicPartition, Log] = {}  # Logs that have moved away. Their files go when the new ones are on disk.
         self.closed_in: BrokerEpoch = NO_BROKER_EPOCH  # The epoch of the broker that closed it cleanly before this start.
         self.shortened: list[TopicPartition] = []  # Logs that ended below their recovery points at the start.
+        self.exchanged: list[TopicPartition] = []  # Logs whose recovery points were another topic's. Either may be the old one.
+        self.trusted_before: set[TopicPartition] = set()  # Those of them that were not doubtful before this start.
         self.was_closed_cleanly = False
         self.former_ends: dict[TopicPartition, Offset] = {}  # Where the shortened logs ended at a clean stop, if they were trusted then.
         self.on_damage: Callable[[TopicPartition], object] = lambda _name: None  # A log needs a repair.
@@ -131,11 +134,11 @@ class LogDirectory(DirectoryCheckpoints):
 
     async def _open_logs(self) -> None:
         clean = self.was_closed_cleanly = self._take_clean_mark()
-        recovery_points = self._checkpoints.read(checkpoints.RECOVERY_POINTS)
-        log_starts = self._checkpoints.read(checkpoints.LOG_STARTS)
+        recovery_points = dict(self._checkpoints.read(checkpoints.RECOVERY_POINTS))
+        log_starts = dict(self._checkpoints.read(checkpoints.LOG_STARTS))
         self.high_watermarks.update(self._checkpoints.read(checkpoints.HIGH_WATERMARKS))
         self.cleaned_offsets.update(self._checkpoints.read(checkpoints.CLEANED_OFFSETS))
-        counts = self._checkpoints.read(checkpoints.SEGMENT_COUNTS)
+        counts = dict(self._checkpoints.read(checkpoints.SEGMENT_COUNTS))
         if clean and (self.inventory is None or self.closed_in not in (self.inventory.broker_epoch, NO_BROKER_EPOCH)):
             counts = {}  # Kafka or an earlier release has run since. A process that never registered has removed nothing.
         if not recovery_points:
@@ -148,8 +151,17 @@ class LogDirectory(DirectoryCheckpoints):
             logger.info("%s was not closed cleanly: checking %d partitions above their recovery points", self.path, len(found))
         config = TopicConfig.resolve(self._settings, {})  # Until the metadata tells the topics' own.
         whole = None if clean else worth_syncing(self._file_system, logs=len(found))
+        stored = {
+            checkpoints.RECOVERY_POINTS: recovery_points,
+            checkpoints.LOG_STARTS: log_starts,
+            checkpoints.HIGH_WATERMARKS: self.high_watermarks,
+            checkpoints.CLEANED_OFFSETS: self.cleaned_offsets,
+            checkpoints.SEGMENT_COUNTS: counts,
+        }
 
         async def open_one(name: TopicPartition) -> None:
+            had_start = name in log_starts
+            identity = self._identify(name, stored)
             files = self._files.list(self._path(str(name))) if name in counts and not clean else None
             directory = self._directory_of(name)
             log = await Log.open(
@@ -162,7 +174,8 @@ class LogDirectory(DirectoryCheckpoints):
                 clean_shutdown=clean,
                 high_watermark=self.high_watermarks.get(name),
                 is_synced_later=whole is not None and whole.holds(directory.path),
-                is_start_unknown=not log_starts,
+                is_start_unknown=not log_starts or (had_start and name not in log_starts),
+                identity=identity,
             )
             self._add(log)
             point, cleaned = recovery_points.get(name, 0), self.cleaned_offsets.get(name, 0)
@@ -171,6 +184,7 @@ class LogDirectory(DirectoryCheckpoints):
             await asyncio.sleep(0)  # Other tasks run between two logs.
 
         await self._for_each(open_one, found)
+        self._checkpoints.read_tags.clear()
         if whole is not None:
             await self._sync_recovered(whole)
         # After a crash, the checkpoint may be older than the removal of a log.
@@ -178,12 +192,28 @@ class LogDirectory(DirectoryCheckpoints):
         if clean:
             self._restore_topic_ids()
         self._find_losses(recovery_points, removed=removed)
-        if self.shortened:  # Before the checkpoint forgets it.
-            await self.write_inventory((self.inventory or inventory.Inventory()).doubting(map(str, self.shortened)))
+        if self.doubted:  # Before the checkpoint forgets it.
+            await self.write_inventory((self.inventory or inventory.Inventory()).doubting(map(str, self.doubted)))
         for name in names:
             if is_deleted(name):
                 self._background.spawn(self._remove_tree(self._path(name)))
         await self._checkpoint_logs()  # A log may end below its recovery point now.
+
+    def _identify(self, name: TopicPartition, stored: Mapping[str, dict[TopicPartition, int]]) -> LogIdentity:
+        """Return a log's topic id, and remove what the checkpoints in `stored` say about another topic of its name."""
+        tag = self._checkpoints.read_tags.get(checkpoints.RECOVERY_POINTS, {}).get(name, "")
+        identity = identify(self._directory_of(name), clean_shutdown=self.was_closed_cleanly, tag=tag)
+        for file in self._checkpoints.reject_others(name, identity.topic_id):
+            offset = stored[file].pop(name, 0)
+            if file == checkpoints.RECOVERY_POINTS:
+                stored[checkpoints.SEGMENT_COUNTS].pop(name, None)  # It counts the segments below that offset.
+                self.exchanged += [name] if offset else []
+        return identity
+
+    @property
+    def doubted(self) -> list[TopicPartition]:
+        """The logs that may lack records which this directory had before the start."""
+        return self.shortened + self.exchanged
 
     async def _sync_recovered(self, file_system: FileSystem) -> None:
         """One sync of the file system takes the place of two for each log."""
@@ -205,11 +235,12 @@ class LogDirectory(DirectoryCheckpoints):
         """Compare the logs with the checkpoint. A clean stop no longer vouches for a directory from which something was removed."""
         self.vanished = {name: offset for name, offset in recovery_points.items() if name not in self.logs and str(name) not in removed}
         self.shortened = [name for name, log in self.logs.items() if log.log_end_offset < recovery_points.get(name, 0)]
+        doubtful = () if self.inventory is None else self.inventory.doubtful
+        self.trusted_before = {name for name in self.exchanged if str(name) not in doubtful}
         if self.was_closed_cleanly:
-            doubted = () if self.inventory is None else self.inventory.doubtful
-            self.former_ends = {name: recovery_points[name] for name in self.shortened if str(name) not in doubted}
+            self.former_ends = {name: recovery_points[name] for name in self.shortened if str(name) not in doubtful}
         lost_id = any(log.topic_id == NO_UUID and log.flusher.recovery_point > log.log_start_offset for log in self.logs.values())
-        if self.vanished or self.shortened or self.holed or lost_id:
+        if self.vanished or self.doubted or self.holed or lost_id:
             self.closed_in = NO_BROKER_EPOCH
 
     def _take_clean_mark(self) -> bool:

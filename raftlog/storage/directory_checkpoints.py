@@ -26,11 +26,19 @@ class DirectoryCheckpoints:
         self.inventory: inventory.Inventory | None = None  # As it is on disk.
         self.holed: dict[TopicPartition, int] = {}  # Logs with fewer segments than they had. The checkpoint keeps that number until they are judged.
         self._files = files
-        self._checkpoints = OffsetCheckpoints(files, path)
+        self._checkpoints = OffsetCheckpoints(files, path, tags=self._tags)
         self._cuts = self._cuts_written = 0  # How often a log was cut at either end, and how many of these cuts are in the checkpoints.
         self._cuts_writing = asyncio.Lock()
         self._recovery_points: Mapping[TopicPartition, Offset] = {}  # As on disk.
         self._checkpointing = asyncio.Lock()
+
+    def _tags(self) -> dict[TopicPartition, str]:
+        return {name: checkpoints.tag_of(log.topic_id) for name, log in self.logs.items()}
+
+    async def retag_checkpoints(self) -> None:
+        """Write the checkpoints again after the topic id of a log was corrected. Raises StorageError."""
+        self._checkpoints.retag()
+        await self._checkpoint_logs()
 
     async def _checkpoint_logs(self) -> None:
         cuts = self._cuts

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Sequence
 
 from raftlog.core.log.epochs import EpochCache
 from raftlog.environment import Clock, File
-from raftlog.ids import Offset
+from raftlog.ids import Offset, TopicId
 from raftlog.storage import checkpoints
 from raftlog.storage.handles import PartitionDirectory
 from raftlog.storage.producer_snapshots import ProducerSnapshots
@@ -28,10 +28,12 @@ class LogFlusher:
         snapshots: ProducerSnapshots,
         *,
         clock: Clock,
+        topic_id: TopicId,
         recovery_point: Offset,
         end_offset: Offset,
     ) -> None:
         """Assumes that everything up to `end_offset` is on disk. If not, call `assume_unsynced`."""
+        self.topic_id = topic_id
         self.recovery_point = recovery_point  # All below is on disk: a start after a crash only checks what is above.
         self.synced_offset = end_offset  # The records below are on disk, perhaps without their indexes.
         self.flushed_ms = clock.monotonic_ms()
@@ -87,7 +89,7 @@ class LogFlusher:
             await self._sync_identity_file()
         if epochs != self._written_epochs:
             path = self._directory.file(checkpoints.LEADER_EPOCHS)
-            await self._directory.files.replace_later(path, checkpoints.format_epochs(epochs))  # It syncs the directory as well.
+            await self._directory.files.replace_later(path, checkpoints.format_epochs(epochs, self.topic_id))  # It syncs the directory as well.
             self._written_epochs = epochs
         elif not (segments.are_names_synced and was_identity_synced):
             await self._directory.sync_later()
@@ -109,7 +111,7 @@ class LogFlusher:
         if not self.is_identity_synced:
             self.write_identity()
         if self._epochs.entries() != self._written_epochs:
-            content = checkpoints.format_epochs(self._epochs.entries())
+            content = checkpoints.format_epochs(self._epochs.entries(), self.topic_id)
             self._new_epochs = checkpoints.write_temporary(self._directory.files, self._directory.file(checkpoints.LEADER_EPOCHS), content)
 
     def replace_epochs(self) -> None:

@@ -23,7 +23,7 @@ from raftlog.core.log.epochs import EpochCache
 from raftlog.core.log.producers import ProducerStates
 from raftlog.environment import Clock
 from raftlog.errors import StorageError
-from raftlog.ids import Offset
+from raftlog.ids import NO_UUID, Offset, TopicId
 from raftlog.protocol.batches import HEADER_BYTES, BatchHeader, parse_header
 from raftlog.slices import in_slices
 from raftlog.storage import checkpoints, flush_marks
@@ -98,6 +98,7 @@ class Loader:
     log_start_offset: Offset
     clean_shutdown: bool
     high_watermark: Offset | None = None
+    topic_id: TopicId = NO_UUID
     is_synced_later: bool = False  # After a crash, the caller syncs the whole file system before the log is used.
     segments: list[Segment] = field(default_factory=list)
     epochs: EpochCache = field(default_factory=EpochCache)
@@ -254,9 +255,10 @@ class Loader:
     async def _read_epochs(self, names: set[str]) -> None:
         try:
             if LEADER_EPOCHS in names:
-                self.epochs = checkpoints.read(self.directory.files, self.directory.file(LEADER_EPOCHS), EpochCache.from_text)
+                parse = partial(checkpoints.parse_epochs, topic_id=self.topic_id)
+                self.epochs = checkpoints.read(self.directory.files, self.directory.file(LEADER_EPOCHS), parse)
         except StorageError:
-            await self._rebuild_epochs("it can't be read, or differs from its checksum")
+            await self._rebuild_epochs("it can't be read, differs from its checksum, or is another topic's")
             return
         has_flushed_records = self.segments[0].size_bytes > 0 and self.recovery_point > max(self.segments[0].base_offset, self.log_start_offset)
         if not len(self.epochs) and has_flushed_records:

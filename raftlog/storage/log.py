@@ -24,6 +24,7 @@ from raftlog.storage.appending import LogAppends
 from raftlog.storage.checkpoints import RebuiltFile
 from raftlog.storage.handles import PartitionDirectory
 from raftlog.storage.loading import Loaded, Loader, Mended
+from raftlog.storage.log_identity import LogIdentity, identify
 from raftlog.storage.producer_snapshots import ProducerSnapshots
 from raftlog.storage.rebuilding import LogRebuilds
 from raftlog.storage.segment import Segment
@@ -74,12 +75,13 @@ class Log(LogAppends, LogRebuilds, TieredLog):
         high_watermark: Offset | None = None,
         is_synced_later: bool = False,
         is_start_unknown: bool = False,
+        identity: LogIdentity | None = None,
     ) -> Log:
         """Return the log in `directory`, checked above `recovery_point` unless the shutdown was clean. Raises StorageError.
 
-        The topic id is that of partition.metadata, and zero if that is missing or damaged. See `Loader` for the last two arguments.
+        The topic id is zero if no file has it. See `Loader` for `is_synced_later` and `is_start_unknown`.
         """
-        topic_id = _read_topic_id(directory, clean_shutdown=clean_shutdown)
+        topic_id, stated_id = identity or identify(directory, clean_shutdown=clean_shutdown)
         loader = partial(
             Loader,
             directory,
@@ -91,6 +93,7 @@ class Log(LogAppends, LogRebuilds, TieredLog):
             high_watermark=high_watermark,
             is_synced_later=is_synced_later,
             is_start_unknown=is_start_unknown,
+            topic_id=topic_id,
             mended=set(),
         )
         loaded = None
@@ -105,11 +108,18 @@ class Log(LogAppends, LogRebuilds, TieredLog):
         if not clean_shutdown:
             log.flusher.assume_unsynced()
             log.flusher.is_identity_synced = topic_id.int == 0  # Then there is no partition.metadata to sync.
+        if stated_id == NO_UUID and topic_id != NO_UUID:
+            log.restore_topic_id(topic_id)
+        elif stated_id != topic_id:
+            log.overruled_topic_id = stated_id
         return log
 
     def set_topic_id(self, topic_id: TopicId) -> None:
         """Write the topic id, which was lost in a crash or damaged. Raises StorageError."""
-        self.topic_id = topic_id
+        if topic_id != self.topic_id and len(self.epochs):
+            self.flusher.forget_epochs()  # Their file names the id.
+        self.topic_id = self.flusher.topic_id = topic_id
+        self.overruled_topic_id = NO_UUID
         self.write_topic_id()
 
     def restore_topic_id(self, topic_id: TopicId) -> None:
@@ -245,21 +255,3 @@ class Log(LogAppends, LogRebuilds, TieredLog):
     def is_flush_due(self, now_ms: int) -> bool:
         """Return whether records have waited for `flush.ms` to be brought to disk. `now_ms` is monotonic."""
         return self.flusher.synced_offset < self.log_end_offset and now_ms - self.flusher.flushed_ms >= self.config.flush_ms
-
-
-def _read_topic_id(directory: PartitionDirectory, *, clean_shutdown: bool) -> TopicId:
-    path = directory.file(checkpoints.PARTITION_METADATA)
-    if not directory.files.exists(path):
-        return NO_UUID
-    if clean_shutdown:
-        try:
-            return checkpoints.read(directory.files, path, checkpoints.parse_partition_metadata)
-        except StorageError:
-            return NO_UUID  # The log directory has a copy of the id.
-    content = directory.files.read(path)  # An error of the disk is not what a crash leaves.
-    try:
-        return checkpoints.parse_partition_metadata(content.decode())
-    except ValueError as error:
-        logger.warning("the topic id of a new partition was lost in the crash: %s can't be read: %s", path, error)
-        directory.remove(checkpoints.PARTITION_METADATA)
-        return NO_UUID

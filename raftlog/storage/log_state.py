@@ -12,7 +12,7 @@ from raftlog.core.log.epochs import EpochCache
 from raftlog.core.log.producers import ProducerStates
 from raftlog.environment import Clock
 from raftlog.errors import KafkaStorageError, StorageError
-from raftlog.ids import Offset, TopicId, TopicPartition
+from raftlog.ids import NO_UUID, Offset, TopicId, TopicPartition
 from raftlog.storage.damage.ranges import LogDamage
 from raftlog.storage.flushing import LogFlusher
 from raftlog.storage.handles import PartitionDirectory
@@ -35,6 +35,7 @@ class LogState:
     ) -> None:
         self.topic_partition = topic_partition
         self.topic_id = topic_id
+        self.overruled_topic_id = NO_UUID  # partition.metadata has this other id, until the metadata decides. See log_identity.py.
         self.config = config
         self.log_start_offset: Offset = loaded.log_start_offset
         self.earliest_offset: Offset = loaded.earliest_offset  # The records from here to `log_start_offset` are only in the archive.
@@ -50,6 +51,7 @@ class LogState:
             self.epochs,
             loaded.snapshots,
             clock=clock,
+            topic_id=topic_id,
             recovery_point=loaded.recovery_point,
             end_offset=loaded.log_end_offset,
         )

@@ -109,7 +109,7 @@ class LogRebuilds(LogReads):
         if self.flusher.are_epochs_unknown or self.flusher.has_unsynced_cut:
             return True
         try:
-            stored = checkpoints.read_epochs(self._directory.files, self._directory.file(checkpoints.LEADER_EPOCHS))
+            stored = checkpoints.read_epochs(self._directory.files, self._directory.file(checkpoints.LEADER_EPOCHS), self.topic_id)
         except StorageError:
             return False
         end_offset = self.flusher.recovery_point

@@ -43,8 +43,8 @@ class Standing:
         self._found = {directory: directory.inventory or Inventory() for directory in self._online}
         self._is_new = is_new or any(found.is_new for found in self._found.values())
         for directory, found in self._found.items():
-            self.durable |= (_names(found.durable) & directory.logs.keys()) - set(directory.shortened)
-            self.doubtful |= _names(found.doubtful) | set(directory.shortened)
+            self.durable |= (_names(found.durable) & directory.logs.keys()) - set(directory.doubted)
+            self.doubtful |= _names(found.doubtful) | set(directory.doubted)
             self.accepted |= _names(found.accepted)
             self.old_copies |= {directory} if found.is_old_copy else set()
         # A replica that was only blocked may have got its log while one of the directories was offline. The others know that.

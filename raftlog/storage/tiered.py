@@ -67,7 +67,8 @@ class TieredLog(LogCuts):
 
         async def move(is_unchanged: Callable[[], bool]) -> bool:
             self.flusher.forget_epochs()
-            await self._directory.files.replace_later(self._directory.file(checkpoints.LEADER_EPOCHS), checkpoints.format_epochs(history))
+            content = checkpoints.format_epochs(history, self.topic_id)
+            await self._directory.files.replace_later(self._directory.file(checkpoints.LEADER_EPOCHS), content)
             if not is_unchanged() or not await self._snapshots.pin(offset, snapshot, is_unchanged):
                 self._snapshots.truncate(self.log_end_offset)
                 return False

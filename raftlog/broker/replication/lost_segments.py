@@ -14,7 +14,7 @@ from raftlog.config.topic import TopicConfig
 from raftlog.core.log.placeholders import Placeholder, placeholders
 from raftlog.environment import Environment
 from raftlog.errors import StorageError
-from raftlog.ids import RESERVED_UUIDS_MAX, LeaderEpoch, Offset, TopicId
+from raftlog.ids import NO_UUID, RESERVED_UUIDS_MAX, LeaderEpoch, Offset, TopicId
 from raftlog.storage import checkpoints
 from raftlog.storage.damage.ranges import DamagedRange
 from raftlog.storage.directory import LogDirectory
@@ -33,7 +33,11 @@ logger = logging.getLogger(__name__)
 
 
 def correct_topic_id(log: Log, topic_id: TopicId) -> None:
-    """Correct an id that differs from the topic's in a few bits. Otherwise the log would count as another topic's."""
+    """Give a log its topic's id if one of its files has that, or differs in a few bits. Otherwise it would count as another topic's."""
+    if log.overruled_topic_id != NO_UUID and topic_id == log.topic_id:
+        log.restore_topic_id(topic_id)
+    elif log.overruled_topic_id == topic_id:
+        log.set_topic_id(topic_id)  # An operator has edited partition.metadata, to give the log to this topic.
     flipped_bits = (log.topic_id.int ^ topic_id.int).bit_count()
     if 0 < flipped_bits <= FLIPPED_BITS_MAX and topic_id.int.bit_length() > 64 and log.topic_id.int >= RESERVED_UUIDS_MAX:
         log.restore_topic_id(topic_id)
@@ -144,7 +148,7 @@ class LostSegments:
         offsets = range(log.log_end_offset, end_offset)
         logger.error("%s: %s: offsets %d to %d are missing", name, SHORTENED, offsets.start, end_offset - 1)
         try:  # The file still has the epochs of the lost end.
-            epochs = checkpoints.read_epochs(self.environment.files, f"{log.directory}/{checkpoints.LEADER_EPOCHS}")
+            epochs = checkpoints.read_epochs(self.environment.files, f"{log.directory}/{checkpoints.LEADER_EPOCHS}", log.topic_id)
         except StorageError:
             epochs = log.epochs
         for batch in placeholders(Placeholder.MISSING, offsets, epochs, timestamp_ms=self.environment.clock.wall_ms()):

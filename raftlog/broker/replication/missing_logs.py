@@ -99,7 +99,7 @@ class MissingLogs(OccasionalWork):
             if state is None or self._node_id not in state.replicas or directory.failure is not None:
                 continue
             try:
-                lost_segments.correct_topic_id(log, image.topics[name.topic].topic_id)
+                await self._judge_identity(directory, log, image.topics[name.topic].topic_id)
                 if not self._kept_checksums:
                     lost_segments.forget_layouts(log)
                 lost_segments.doubt_exchanged(log)
@@ -110,6 +110,14 @@ class MissingLogs(OccasionalWork):
             except (StorageError, KafkaStorageError) as error:
                 directory.fail(error)
         directory.holed = {}
+
+    async def _judge_identity(self, directory: LogDirectory, log: Log, topic_id: TopicId) -> None:
+        found_id = log.topic_id
+        lost_segments.correct_topic_id(log, topic_id)
+        if log.topic_id != found_id:
+            await directory.retag_checkpoints()
+        if log.topic_id == topic_id and log.topic_partition in directory.trusted_before:
+            self._standing.doubtful.discard(log.topic_partition)  # The checkpoint was the old one, and not the log.
 
     async def _judge_log(self, directory: LogDirectory, log: Log, image: MetadataImage, settings: Settings, *, is_old_copy: bool) -> None:
         name = log.topic_partition

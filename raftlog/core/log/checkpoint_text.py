@@ -3,6 +3,8 @@
 A checkpoint on a node's disk also has a checksum: 32 blanks and tabs at the end of its first entry, for the
 bits of the CRC-32 of the text without them. Apache Kafka and earlier releases ignore white space there. When
 they write the file, they leave it out, so a checksum is never out of date.
+
+In the same way, any entry may end with a tag, which says what topic it was written for. The checksum follows it.
 """
 
 from __future__ import annotations
@@ -12,6 +14,7 @@ from typing import Final
 from zlib import crc32
 
 _BITS_AS_SPACE: Final = str.maketrans("01", " \t")
+_SPACE_AS_BITS: Final = str.maketrans(" \t", "01")
 _CHECKSUM_CHARACTERS: Final = 32
 
 
@@ -29,8 +32,25 @@ def with_checksum(text: str) -> str:
     parts = text.split("\n", 3)
     if len(parts) < 4:
         return text
-    parts[2] += f"{crc32(text.encode()):032b}".translate(_BITS_AS_SPACE)
+    parts[2] += as_white_space(crc32(text.encode()), bits=_CHECKSUM_CHARACTERS)
     return "\n".join(parts)
+
+
+def as_white_space(number: int, *, bits: int) -> str:
+    """Return the lowest bits of a number as blanks and tabs."""
+    return f"{number % 2**bits:0{bits}b}".translate(_BITS_AS_SPACE)
+
+
+def from_white_space(tag: str) -> int:
+    return int(tag.translate(_SPACE_AS_BITS), 2)
+
+
+def tags_in(text: str, *, bits: int) -> list[str]:
+    """Return the tag of each entry of a valid checkpoint. It is empty if the entry has none of this size."""
+    endings = [line[len(line.rstrip(" \t")) :] for line in text.splitlines()[2:]]
+    if endings:
+        endings[0] = endings[0][:-_CHECKSUM_CHARACTERS]
+    return [ending if len(ending) == bits else "" for ending in endings]
 
 
 def _require_checksum(text: str) -> None:

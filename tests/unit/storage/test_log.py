@@ -56,7 +56,7 @@ def test_files_of_a_closed_log(tmp_path: Path) -> None:
     assert len(files["00000000000000000000.log"]) == 4 * size
     assert files["00000000000000000000.index"] == struct.pack(">iiiiii", 1, size, 2, 2 * size, 3, 3 * size)
     assert files["00000000000000000000.timeindex"] == struct.pack(">qiqiqi", T0 + 1, 1, T0 + 2, 2, T0 + 3, 3)
-    assert re.fullmatch(rb"0\n1\n2 0[ \t]{32}\n", files["leader-epoch-checkpoint"])  # Kafka ignores the checksum in the white space.
+    assert re.fullmatch(rb"0\n1\n2 0[ \t]{160}\n", files["leader-epoch-checkpoint"])  # Kafka ignores the topic id and the checksum.
     assert files["partition.metadata"] == b"version: 0\ntopic_id: AAAAAAAAAAAAAAAAAPEWRw"
     header = parse_header(files["00000000000000000000.log"], 2 * size)
     assert (header.base_offset, header.leader_epoch) == (2, 2)
