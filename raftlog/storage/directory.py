@@ -62,7 +62,7 @@ class LogDirectory(DirectoryCheckpoints):
         self.exchanged: list[TopicPartition] = []  # Logs whose recovery points were another topic's. Either may be the old one.
         self.trusted_before: set[TopicPartition] = set()  # Those of them that were not doubtful before this start.
         self.was_closed_cleanly = False
-        self.former_ends: dict[TopicPartition, Offset] = {}  # Where the shortened logs ended at a clean stop, if they were trusted then.
+        self.former_ends: dict[TopicPartition, Offset] = {}  # Where the shortened logs ended at least, if they were trusted then.
         self.on_damage: Callable[[TopicPartition], object] = lambda _name: None  # A log needs a repair.
         self.ignores_case = False
         self.before_drop: Callable[[LogDirectory, Log], object] = lambda _directory, _future: None  # It may set the future log aside.
@@ -237,8 +237,9 @@ class LogDirectory(DirectoryCheckpoints):
         self.shortened = [name for name, log in self.logs.items() if log.log_end_offset < recovery_points.get(name, 0)]
         doubtful = () if self.inventory is None else self.inventory.doubtful
         self.trusted_before = {name for name in self.exchanged if str(name) not in doubtful}
-        if self.was_closed_cleanly:
-            self.former_ends = {name: recovery_points[name] for name in self.shortened if str(name) not in doubtful}
+        self.former_ends = {name: recovery_points[name] for name in self.shortened if str(name) not in doubtful}
+        if not self.was_closed_cleanly:  # Readers may have seen records that were not flushed.
+            self.former_ends = {name: max(end, self.high_watermarks.get(name, 0)) for name, end in self.former_ends.items()}
         lost_id = any(log.topic_id == NO_UUID and log.flusher.recovery_point > log.log_start_offset for log in self.logs.values())
         if self.vanished or self.doubted or self.holed or lost_id:
             self.closed_in = NO_BROKER_EPOCH

@@ -197,6 +197,10 @@ def test_impossible_content_loses_nothing(name: str, content: bytes) -> None:
     [
         (".log", "high base offset of the last batch"),
         (".log", "leader epoch of the last batch"),
+        (".log", "records of the last batch"),
+        (".log", "cut"),
+        (checkpoints.PARTITION_METADATA, "zeroed block"),
+        (checkpoints.PARTITION_METADATA, "read error"),
         (FLUSH_MARK, "bit at 40 %"),
         (FLUSH_MARK, "older"),
     ],

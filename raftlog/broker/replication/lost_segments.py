@@ -132,16 +132,16 @@ class LostSegments:
         await SegmentRepairs(log, self.environment.files, self.environment.clock).insert_missing(offsets)
 
     async def close_lost_end(self) -> bool:
-        """Let the log end where it did at a clean stop. Return True if it now says exactly what it lacks.
+        """Let the log end where its checkpoints say. Return True if it now says what it lacks.
 
-        New records then do not get the lost offsets again. This is left out if some of them were not
-        committed, because no other replica may send these. Such a log fetches its end as a follower.
+        New records then do not get the lost offsets again. A log with other replicas fetches its end as a
+        follower instead, after a crash, or if some offsets were not committed: no replica may send these.
         """
         log, name = self.log, self.log.topic_partition
         end_offset = self.directory.former_ends.get(name)
         if end_offset is None or end_offset - log.log_end_offset > RELATIVE_OFFSET_MAX:
             return False
-        is_committed = self.directory.high_watermarks.get(name) == end_offset
+        is_committed = self.directory.was_closed_cleanly and self.directory.high_watermarks.get(name) == end_offset
         if not self.is_only_replica and not (is_committed and self.can_be_repaired):
             return False
 
