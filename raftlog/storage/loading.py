@@ -22,7 +22,7 @@ from msgspec import field as msgspec_field
 from raftlog.core.log.epochs import EpochCache
 from raftlog.core.log.producers import ProducerStates
 from raftlog.environment import Clock
-from raftlog.errors import StorageError
+from raftlog.errors import CorruptMessage, StorageError
 from raftlog.ids import NO_UUID, Offset, TopicId
 from raftlog.protocol.batches import HEADER_BYTES, BatchHeader, parse_header
 from raftlog.slices import in_slices
@@ -117,6 +117,7 @@ class Loader:
         """Return the log's content, repaired if necessary. Raises Mended, and StorageError, which names the path."""
         names = set(await self._finish_replacing())
         await in_slices(self._find_files(names))
+        await self._remove_stray_segments()
         if DAMAGE_FILE in names:
             self.damage.load(self.directory)
         if not self.segments:
@@ -222,6 +223,31 @@ class Loader:
                 yield
         self.snapshots = ProducerSnapshots(self.directory, snapshots)
         self.snapshots.keep({segment.base_offset for segment in self.segments}, is_marked=flush_marks.FLUSH_MARK in names)
+
+    async def _remove_stray_segments(self) -> None:
+        """Remove empty segments that begin inside an earlier one, which would otherwise end there."""
+        previous: Segment | None = None
+        for segment in list(self.segments):
+            if segment.size_bytes:
+                previous = segment
+                continue
+            # The usual empty segment. If it is a stray after a crash, the recovery removes it.
+            is_new = segment is self.segments[-1] and segment.base_offset >= self.recovery_point
+            if previous is not None and not is_new and await self._reaches(previous, segment.base_offset):
+                logger.warning("%s is removed: it is empty, and %s has its offset", segment.path(), previous.path())
+                segment.remove()
+                self.segments.remove(segment)
+
+    async def _reaches(self, segment: Segment, offset: Offset) -> bool:
+        probe = self._segment(segment.base_offset)  # The segment itself must not keep indexes that were not checked yet.
+        try:
+            probe.stat()
+            await probe.load_indexes()
+            return any(header.last_offset >= offset for header, _ in probe.batches_from(offset))
+        except (StorageError, CorruptMessage):
+            return False
+        finally:
+            probe.close()
 
     def _remove_stray_checksums(self, names: set[str]) -> None:
         """Apache Kafka and earlier releases leave them when they delete a segment."""
