@@ -19,6 +19,7 @@ from raftlog.ids import TopicPartition
 from raftlog.network.peers import PeerConnection
 from raftlog.protocol.apis import ApiKey
 from raftlog.protocol.batches import Record, encode_batch, iterate_headers
+from raftlog.storage.checkpoints import HIGH_WATERMARKS
 from raftlog.storage.repairs import RepairPostponed, SegmentRepairs
 from raftlog.testing.simulation import virtual_time
 from tests.simulation.damage.cells import Cell, damage
@@ -96,6 +97,22 @@ def test_a_start_does_not_replace_messages_of_an_old_format() -> None:
         cluster.start(1)
         await until(lambda: any("has the message format v0 or v1" in event for _, event in cluster.events))
         assert disk.read(segment.path()) == content
+
+    with_cluster(scenario, nodes=1)
+
+
+@pytest.mark.parametrize("is_killed", [False, True], ids=["stopped", "killed"])
+@pytest.mark.parametrize("place", [1, -1], ids=["closed", "active"])
+def test_an_empty_segment_inside_another_one_cuts_nothing(place: int, is_killed: bool) -> None:
+    async def scenario(cluster: Cluster) -> None:
+        log = cluster.log(1, PLAIN)
+        stray = f"{log.directory}/{log.segments.bases[place] + 1:020d}.log"
+        await (cluster.kill(1) if is_killed else cluster.stop(1))
+        cluster.disks[1].replace(stray, b"")
+        await cluster.start_all()
+        assert not (await cluster.scrub(1)).damage
+        assert await cluster.view(1, PLAIN) == lived(1).views[PLAIN]
+        assert not kept_files(cluster, 1, PLAIN)
 
     with_cluster(scenario, nodes=1)
 
@@ -199,6 +216,31 @@ def test_a_follower_that_is_stuck_at_the_damage_has_no_copy() -> None:
         assert cluster.log(3, PLAIN).log_end_offset == found.start_offset
         assert found.has_no_copy
 
+    with_cluster(scenario)
+
+
+def test_a_follower_with_an_old_high_watermark_gives_its_copy() -> None:
+    async def scenario(cluster: Cluster) -> None:
+        await cluster.stop(3)
+        cluster.disks[3].remove(f"/node-3/{HIGH_WATERMARKS}")
+        await cluster.write(PLAIN, 2)
+        for node_id in (1, 2):  # They lose the last batch that node 3 has, and the one that it fetches next.
+            log = cluster.log(node_id, PLAIN)
+            path = log.segments.holding(end_offset - 1).path()
+            content = bytearray(cluster.disks[node_id].read(path))
+            for position, header in list(iterate_headers(content)):
+                if end_offset in (header.base_offset, header.end_offset):
+                    content[position + 70] ^= 1
+            cluster.disks[node_id].replace(path, content)
+            log.segments.holding(end_offset - 1).close()
+        await asyncio.gather(cluster.scrub(1), cluster.scrub(2))
+        assert open_damage(cluster, 1)[0].start_offset < end_offset
+        cluster.start(3)
+        await until(lambda: all(cluster.log(node_id, PLAIN).damage.has_no_copy for node_id in (1, 2)))
+        for node_id in (1, 2):
+            assert [found.start_offset for found in open_damage(cluster, node_id)] == [end_offset]
+
+    end_offset = lived(3).views[PLAIN].end_offset
     with_cluster(scenario)
 
 

@@ -15,8 +15,12 @@ from raftlog.storage.log import Log
 READ_BYTES: Final = 256 * 1024  # The headers of the smallest batches take 3 ms.
 
 
-async def answer(partition: Partition, offsets: range, *, is_check_only: bool) -> ReplicaRead:
-    """Return the first batches of these offsets, or how far this replica lacks them. Raises KafkaStorageError."""
+async def answer(partition: Partition, offsets: range, *, high_watermark: Offset, is_check_only: bool) -> ReplicaRead:
+    """Return the first batches of these offsets, or how far this replica lacks them. Raises KafkaStorageError.
+
+    `high_watermark` is that of the other replica. It takes batches only if they have its own leader
+    epoch. Then they are the committed ones, even if this replica has not learned that yet.
+    """
     log = partition.log
     purge_count = log.purge_count
     if offsets.start >= log.log_end_offset:  # For example a follower that is stuck at this very damage.
@@ -25,7 +29,7 @@ async def answer(partition: Partition, offsets: range, *, is_check_only: bool) -
         if is_check_only:
             next_offset, records = await _check(log, offsets.start), b""
         else:
-            next_offset, records = await _read(partition, offsets)
+            next_offset, records = await _read(partition, offsets, max(high_watermark, partition.high_watermark))
     except _Lost as lost:
         return _refusal(log, RecordsLost.code, lost.end_offset)
     except RecordsDamaged as error:
@@ -65,11 +69,12 @@ async def _check(log: Log, offset: Offset) -> Offset:
     return next_offset
 
 
-async def _read(partition: Partition, offsets: range) -> tuple[Offset, bytes]:
+async def _read(partition: Partition, offsets: range, high_watermark: Offset) -> tuple[Offset, bytes]:
     """Return the offset after the first committed batches of a range, and these batches."""
     log = partition.log
     rewind_count = partition.rewind_count
-    batches = await log.read_checked(offsets.start, size_bytes_max=READ_BYTES, end_offset=partition.high_watermark, minimum_one_batch=True)
+    end_offset = min(high_watermark, log.log_end_offset)
+    batches = await log.read_checked(offsets.start, size_bytes_max=READ_BYTES, end_offset=end_offset, minimum_one_batch=True)
     if partition.rewind_count != rewind_count:
         return offsets.start, b""
     next_offset = offsets.start

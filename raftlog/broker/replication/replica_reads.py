@@ -69,6 +69,7 @@ class ReplicaReads:
             "partition_index": partition.name.partition,
             "start_offset": offsets.start,
             "end_offset": offsets.stop,
+            "high_watermark": partition.high_watermark,
             "is_check_only": is_check_only,
         }
         async with self._turns[node_id]:

@@ -52,7 +52,7 @@ class RepairHandlers:
         if partition is not None:
             log = partition.log
             try:
-                found = await own_copy.answer(partition, offsets, is_check_only=request.is_check_only)
+                found = await own_copy.answer(partition, offsets, high_watermark=request.high_watermark, is_check_only=request.is_check_only)
             except KafkaStorageError as error:
                 if partition.log is log:
                     self._replicas.storage_failed(partition, error)
