@@ -7,7 +7,7 @@ that is going on nor a write that was not synced explains it.
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -16,7 +16,7 @@ from typing import Final, NamedTuple, TypeVar
 from raftlog.core.log.epochs import EpochCache
 from raftlog.core.log.producers import ProducerStates
 from raftlog.datadir.stored import PartitionFiles, Segment
-from raftlog.ids import Offset, TopicPartition
+from raftlog.ids import NO_UUID, Offset, TopicId, TopicPartition
 from raftlog.slices import at_once
 from raftlog.storage import checked_json, checkpoints
 from raftlog.storage.damage.inspection import MISSING_REASON, ExpectedSegment, Inspection, SegmentIndexes, inspect
@@ -63,14 +63,19 @@ class DirectoryCheck:
 
     path: Path
     is_stopped_cleanly: bool = False
-    offsets: dict[str, Mapping[TopicPartition, Offset]] = field(default_factory=dict)  # By checkpoint.
+    stored: dict[str, checkpoints.TaggedOffsets] = field(default_factory=dict)  # By checkpoint.
     damaged_files: list[str] = field(default_factory=list)  # A node can build these again.
 
     def read_checkpoints(self) -> None:
         self.is_stopped_cleanly = (self.path / checkpoints.CLEAN_SHUTDOWN).exists()
         for name in DIRECTORY_CHECKPOINTS:
-            found = self.parse(self.path / name, lambda content: checkpoints.parse_offsets(content.decode()))
-            self.offsets[name] = found or {}
+            found = self.parse(self.path / name, lambda content: checkpoints.TaggedOffsets.parse(content.decode()))
+            self.stored[name] = found or checkpoints.TaggedOffsets({}, {})
+
+    def offset_in(self, checkpoint: str, log: TopicPartition, topic_id: TopicId) -> Offset | None:
+        """Return None if the checkpoint lacks the log, or was written for another topic of its name."""
+        stored = self.stored[checkpoint]
+        return None if checkpoints.is_other_topic(stored.tags.get(log, ""), topic_id) else stored.offsets.get(log)
 
     def parse(self, path: Path, parse: Callable[[bytes], Content], *, is_synced: bool = True) -> Content | None:
         """Return the content of a small file, or None if it is missing or damaged."""
@@ -93,9 +98,11 @@ class LogCheck:
         self.segments = [segment for segment in files.segments if Path(segment.path).stem.isdecimal()]
         self._directory = directory
         self._path = Path(files.path)
-        self._recovery_point = directory.offsets[checkpoints.RECOVERY_POINTS].get(self.name, 0)
-        self._log_start = directory.offsets[checkpoints.LOG_STARTS].get(self.name, 0)
-        was_compacted = self.name in directory.offsets[checkpoints.CLEANED_OFFSETS]
+        # Another check reports a damaged partition.metadata.
+        topic_id = directory.parse(self._path / checkpoints.PARTITION_METADATA, _parse_topic_id, is_synced=False) or NO_UUID
+        self._recovery_point = directory.offset_in(checkpoints.RECOVERY_POINTS, self.name, topic_id) or 0
+        self._log_start = directory.offset_in(checkpoints.LOG_STARTS, self.name, topic_id) or 0
+        was_compacted = directory.offset_in(checkpoints.CLEANED_OFFSETS, self.name, topic_id) is not None
         self._may_be_compacted = may_be_compacted or was_compacted
 
         epochs = directory.parse(self._path / checkpoints.LEADER_EPOCHS, lambda content: EpochCache.from_text(content.decode()))
@@ -224,6 +231,10 @@ def _base_of(segment: Segment) -> Offset:
 
 def _parse_checksums(content: bytes) -> SegmentChecksums:
     return checked_json.decode(content, SegmentChecksums)
+
+
+def _parse_topic_id(content: bytes) -> TopicId:
+    return checkpoints.parse_partition_metadata(content.decode())
 
 
 def _parse_producers(content: bytes) -> ProducerStates:

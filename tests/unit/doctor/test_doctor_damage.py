@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from pathlib import Path
+from uuid import UUID
 
 import pytest
 
@@ -16,6 +17,7 @@ from raftlog.doctor.findings import Level
 from raftlog.ids import TopicPartition
 from raftlog.protocol.batches import Record, encode_batch
 from raftlog.protocol.scrub_report import DiskScrub, OpenDamage, ScrubReport
+from raftlog.storage import checkpoints
 from tests.in_process import run_here
 
 DAY_MS = 86_400_000
@@ -125,6 +127,14 @@ def test_a_damaged_file_is_named_and_not_changed(node: Path, name: str, how: Cal
     before = {path: path.read_bytes() for path in node.rglob("*") if path.is_file()}
     assert any(found.startswith(text.format(node / name)) for found in texts(node))
     assert {path: path.read_bytes() for path in node.rglob("*") if path.is_file()} == before
+
+
+def test_the_recovery_point_of_a_former_topic_is_no_loss(node: Path) -> None:
+    name = TopicPartition("orders", 0)
+    (node / "orders-0" / checkpoints.PARTITION_METADATA).write_bytes(checkpoints.format_partition_metadata(UUID(int=1001)))
+    for topic_id, is_lost in ((UUID(int=1001), True), (UUID(int=1002), False)):
+        (node / checkpoints.RECOVERY_POINTS).write_bytes(checkpoints.format_offsets({name: 20}, {name: checkpoints.tag_of(topic_id)}))
+        assert any("offsets 10 to 19" in text for text in texts(node)) == is_lost
 
 
 def test_an_unfinished_write_is_no_damage(node: Path) -> None:
