@@ -22,8 +22,8 @@ from msgspec import field as msgspec_field
 from raftlog.core.log.epochs import EpochCache
 from raftlog.core.log.producers import ProducerStates
 from raftlog.environment import Clock
-from raftlog.errors import StorageError
-from raftlog.ids import Offset
+from raftlog.errors import CorruptMessage, StorageError
+from raftlog.ids import NO_UUID, Offset, TopicId
 from raftlog.protocol.batches import HEADER_BYTES, BatchHeader, parse_header
 from raftlog.slices import in_slices
 from raftlog.storage import checkpoints, flush_marks
@@ -98,6 +98,7 @@ class Loader:
     log_start_offset: Offset
     clean_shutdown: bool
     high_watermark: Offset | None = None
+    topic_id: TopicId = NO_UUID
     is_synced_later: bool = False  # After a crash, the caller syncs the whole file system before the log is used.
     segments: list[Segment] = field(default_factory=list)
     epochs: EpochCache = field(default_factory=EpochCache)
@@ -116,6 +117,7 @@ class Loader:
         """Return the log's content, repaired if necessary. Raises Mended, and StorageError, which names the path."""
         names = set(await self._finish_replacing())
         await in_slices(self._find_files(names))
+        await self._remove_stray_segments()
         if DAMAGE_FILE in names:
             self.damage.load(self.directory)
         if not self.segments:
@@ -222,6 +224,31 @@ class Loader:
         self.snapshots = ProducerSnapshots(self.directory, snapshots)
         self.snapshots.keep({segment.base_offset for segment in self.segments}, is_marked=flush_marks.FLUSH_MARK in names)
 
+    async def _remove_stray_segments(self) -> None:
+        """Remove empty segments that begin inside an earlier one, which would otherwise end there."""
+        previous: Segment | None = None
+        for segment in list(self.segments):
+            if segment.size_bytes:
+                previous = segment
+                continue
+            # The usual empty segment. If it is a stray after a crash, the recovery removes it.
+            is_new = segment is self.segments[-1] and segment.base_offset >= self.recovery_point
+            if previous is not None and not is_new and await self._reaches(previous, segment.base_offset):
+                logger.warning("%s is removed: it is empty, and %s has its offset", segment.path(), previous.path())
+                segment.remove()
+                self.segments.remove(segment)
+
+    async def _reaches(self, segment: Segment, offset: Offset) -> bool:
+        probe = self._segment(segment.base_offset)  # The segment itself must not keep indexes that were not checked yet.
+        try:
+            probe.stat()
+            await probe.load_indexes()
+            return any(header.last_offset >= offset for header, _ in probe.batches_from(offset))
+        except (StorageError, CorruptMessage):
+            return False
+        finally:
+            probe.close()
+
     def _remove_stray_checksums(self, names: set[str]) -> None:
         """Apache Kafka and earlier releases leave them when they delete a segment."""
         for name in [name for name in names if name.endswith(CHECKSUMS_SUFFIX)]:
@@ -254,9 +281,10 @@ class Loader:
     async def _read_epochs(self, names: set[str]) -> None:
         try:
             if LEADER_EPOCHS in names:
-                self.epochs = checkpoints.read(self.directory.files, self.directory.file(LEADER_EPOCHS), EpochCache.from_text)
+                parse = partial(checkpoints.parse_epochs, topic_id=self.topic_id)
+                self.epochs = checkpoints.read(self.directory.files, self.directory.file(LEADER_EPOCHS), parse)
         except StorageError:
-            await self._rebuild_epochs("it can't be read, or differs from its checksum")
+            await self._rebuild_epochs("it can't be read, differs from its checksum, or is another topic's")
             return
         has_flushed_records = self.segments[0].size_bytes > 0 and self.recovery_point > max(self.segments[0].base_offset, self.log_start_offset)
         if not len(self.epochs) and has_flushed_records:

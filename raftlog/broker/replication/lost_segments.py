@@ -14,7 +14,7 @@ from raftlog.config.topic import TopicConfig
 from raftlog.core.log.placeholders import Placeholder, placeholders
 from raftlog.environment import Environment
 from raftlog.errors import StorageError
-from raftlog.ids import RESERVED_UUIDS_MAX, LeaderEpoch, Offset, TopicId
+from raftlog.ids import NO_UUID, RESERVED_UUIDS_MAX, LeaderEpoch, Offset, TopicId
 from raftlog.storage import checkpoints
 from raftlog.storage.damage.ranges import DamagedRange
 from raftlog.storage.directory import LogDirectory
@@ -33,7 +33,11 @@ logger = logging.getLogger(__name__)
 
 
 def correct_topic_id(log: Log, topic_id: TopicId) -> None:
-    """Correct an id that differs from the topic's in a few bits. Otherwise the log would count as another topic's."""
+    """Give a log its topic's id if one of its files has that, or differs in a few bits. Otherwise it would count as another topic's."""
+    if log.overruled_topic_id != NO_UUID and topic_id == log.topic_id:
+        log.restore_topic_id(topic_id)
+    elif log.overruled_topic_id == topic_id:
+        log.set_topic_id(topic_id)  # An operator has edited partition.metadata, to give the log to this topic.
     flipped_bits = (log.topic_id.int ^ topic_id.int).bit_count()
     if 0 < flipped_bits <= FLIPPED_BITS_MAX and topic_id.int.bit_length() > 64 and log.topic_id.int >= RESERVED_UUIDS_MAX:
         log.restore_topic_id(topic_id)
@@ -128,23 +132,23 @@ class LostSegments:
         await SegmentRepairs(log, self.environment.files, self.environment.clock).insert_missing(offsets)
 
     async def close_lost_end(self) -> bool:
-        """Let the log end where it did at a clean stop. Return True if it now says exactly what it lacks.
+        """Let the log end where its checkpoints say. Return True if it now says what it lacks.
 
-        New records then do not get the lost offsets again. This is left out if some of them were not
-        committed, because no other replica may send these. Such a log fetches its end as a follower.
+        New records then do not get the lost offsets again. A log with other replicas fetches its end as a
+        follower instead, after a crash, or if some offsets were not committed: no replica may send these.
         """
         log, name = self.log, self.log.topic_partition
         end_offset = self.directory.former_ends.get(name)
         if end_offset is None or end_offset - log.log_end_offset > RELATIVE_OFFSET_MAX:
             return False
-        is_committed = self.directory.high_watermarks.get(name) == end_offset
+        is_committed = self.directory.was_closed_cleanly and self.directory.high_watermarks.get(name) == end_offset
         if not self.is_only_replica and not (is_committed and self.can_be_repaired):
             return False
 
         offsets = range(log.log_end_offset, end_offset)
         logger.error("%s: %s: offsets %d to %d are missing", name, SHORTENED, offsets.start, end_offset - 1)
         try:  # The file still has the epochs of the lost end.
-            epochs = checkpoints.read_epochs(self.environment.files, f"{log.directory}/{checkpoints.LEADER_EPOCHS}")
+            epochs = checkpoints.read_epochs(self.environment.files, f"{log.directory}/{checkpoints.LEADER_EPOCHS}", log.topic_id)
         except StorageError:
             epochs = log.epochs
         for batch in placeholders(Placeholder.MISSING, offsets, epochs, timestamp_ms=self.environment.clock.wall_ms()):
