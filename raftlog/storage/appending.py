@@ -174,7 +174,7 @@ class LogAppends(LogState):
         next_offset, epoch = self.log_end_offset, self.epochs.latest_epoch
         is_verified = True
         group: list[_Placed] = []
-        understated: list[BatchHeader] = []
+        unusual: list[BatchHeader] = []  # They understate their time, or have no records.
         now_ms = self._clock.wall_ms()
         while end - position >= HEADER_BYTES and position + size_at(view, position) <= end:
             header = verify(view, position)
@@ -194,14 +194,16 @@ class LogAppends(LogState):
                 self._append((view[group_start:position],), group, position - group_start, epoch, now_ms)
                 group, group_start = [], position
             epoch = header.leader_epoch
-            if header[8] < header[7]:
-                understated.append(header)
+            if header[8] < header[7] or not header[12]:
+                unusual.append(header)
             group.append((header, base_offset, header.max_timestamp_ms, view[position : position + size_bytes]))
             position += size_bytes
         if group:
             self._append((view[group_start:position],), group, position - group_start, epoch, now_ms)
-        for header in understated:
-            self.segments.holding(header.base_offset).note_times(header)
+        for header in unusual:
+            segment = self.segments.holding(header.base_offset)
+            segment.note_times(header)
+            segment.has_empty_batches |= not header.record_count
         if not is_verified:
             raise UnverifiedBatch(f"the batch after offset {next_offset - 1} of {self.topic_partition} has a gap before it, or another epoch")
         if end and not position:  # A leader sends at least one whole batch, so its length is wrong.

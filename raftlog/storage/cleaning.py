@@ -250,6 +250,7 @@ class LogCleaning:
                         next_offset = header.end_offset
                         cleaned.write((left,))
                         cleaned.note_times(parse_header(left))
+                        cleaned.has_empty_batches |= len(left) == HEADER_BYTES
                         cleaned.added(last_offset=header.last_offset, max_timestamp_ms=parse_header(left).max_timestamp_ms, size_bytes=len(left))
                         await self._throttle.spend(len(left))
         return changed

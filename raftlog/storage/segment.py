@@ -7,6 +7,8 @@ from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import suppress
 from typing import Final
 
+from msgspec import UNSET
+
 from raftlog.environment import Buffer
 from raftlog.errors import CorruptMessage, StorageError
 from raftlog.ids import Offset
@@ -137,7 +139,11 @@ class Segment(CheckedSegment):
         return written is None or content == (b"" if written is NO_CHECKSUMS else checked_json.encode(written))
 
     def checksums(self) -> SegmentChecksums:
-        return SegmentChecksums(layout=self.layout, aborted_crc=self.aborted.checksum())
+        return SegmentChecksums(
+            layout=self.layout,
+            aborted_crc=self.aborted.checksum(),
+            has_empty_batches=self.has_empty_batches or UNSET,
+        )
 
     def adopt_indexes(self, rebuilt: Segment) -> None:
         """Take the offset and time index of a segment with the same batches. The next `write_indexes` replaces the files."""
@@ -251,6 +257,7 @@ class Segment(CheckedSegment):
         self._written_checksums = None
         self._written_checksums = checked_json.decode(self._read_small(CHECKSUMS_SUFFIX), SegmentChecksums)
         self.layout = self._written_checksums.layout
+        self.has_empty_batches = self._written_checksums.has_empty_batches is True
 
     def chunks(self, scan: Scan) -> AsyncIterator[list[Found]]:
         """Yield the batches that `scan` finds; the event loop runs in between."""
@@ -287,6 +294,7 @@ class Segment(CheckedSegment):
                     return f"leader epoch {header.leader_epoch} after {epoch} at offset {header.base_offset}"
                 next_offset, epoch = header.end_offset, header.leader_epoch
                 self.note_times(header)
+                self.has_empty_batches |= not header.record_count
                 self.added(last_offset=header.last_offset, max_timestamp_ms=header.max_timestamp_ms, size_bytes=header.size_bytes)
             on_batches(found)
         return scan.problem

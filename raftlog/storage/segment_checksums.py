@@ -1,10 +1,11 @@
 """`OFFSET.raftlog-checksums`: the facts about a segment that its batches can't prove.
 
 The batches of most segments prove everything: each has a CRC, and each begins where the one before
-it ends. Such a segment has no checksum file. It gets one for either of two reasons:
+it ends. Such a segment has no checksum file. It gets one for any of these reasons:
 
 - Its offsets may have gaps, because the log is compacted. The file then has the segment's layout.
 - It has aborted transactions. The file then has a checksum of the `.txnindex`.
+- It has batches without records, which must be left out of the responses to consumers.
 
 Apache Kafka and earlier releases ignore the file, and may change the segment. So a layout counts
 only while the segment has the size that it names, and a `.txnindex` that differs is built again.
@@ -37,6 +38,7 @@ class SegmentChecksums(msgspec.Struct, frozen=True, kw_only=True):
     version: Literal[1] = 1
     layout: Layout | None = None
     aborted_crc: int = 0  # Of the entries of the `.txnindex`. It is 0 if there are none.
+    has_empty_batches: bool | msgspec.UnsetType = msgspec.UNSET
 
 
 NO_CHECKSUMS: Final = SegmentChecksums()

@@ -83,6 +83,7 @@ class SegmentFiles:
         "ends_early",
         "first_timestamp_ms",
         "gaps_checked_ms",
+        "has_empty_batches",
         "has_stale_index_files",
         "has_understated_times",
         "index_interval_bytes",
@@ -130,6 +131,7 @@ class SegmentFiles:
         self._time_index: TimeIndex | None = TimeIndex(self.base_offset)
         self.aborted = AbortedIndex()
         self.layout: Layout | None = None
+        self.has_empty_batches = False  # Placeholders, or what compaction has left of a batch.
         self.ends_early = False  # An inspection has found a valid gap before the next segment.
         self.gaps_checked_ms: int | None = None  # The monotonic time of the last inspection that has found valid gaps.
         self._bytes_since_entry = 0

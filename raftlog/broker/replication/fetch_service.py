@@ -482,8 +482,16 @@ def _lend(partition: Partition, limits: FetchLimits, target: FetchTarget, size_b
 
 
 def _may_have_empty_batches(partition: Partition, offset: Offset) -> bool:
-    """True if compaction, on this replica or on an earlier leader, may have left empty batches from `offset` on."""
+    """True if a read from `offset` may have empty batches.
+
+    Apache Kafka and earlier releases do not note them, so all that may be compacted counts, too.
+    """
     log, leading = partition.log, partition.leading
+    segment = log.segments.active
+    if offset < segment.base_offset:
+        segment = log.segments.holding(offset)
+    if segment.has_empty_batches:
+        return True
     if "compact" not in log.config.cleanup_policy:
         return False
     return leading is None or offset < max(leading.epoch_start_offset, log.segments.active.base_offset)

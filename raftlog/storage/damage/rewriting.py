@@ -40,6 +40,7 @@ class SegmentWriter:
         assert header.base_offset >= self.end_offset
         self.segment.write((batch,))
         self.segment.note_times(header)
+        self.segment.has_empty_batches |= not header.record_count
         self.segment.added(last_offset=header.last_offset, max_timestamp_ms=header.max_timestamp_ms, size_bytes=len(batch))
         self.end_offset = header.end_offset
 

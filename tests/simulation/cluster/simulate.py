@@ -355,7 +355,15 @@ class _Oracle:
                 self._cluster.failures.append(f"missing records skipped: node {node_id} has sent a placeholder of {name} from offset {offset}")
             if could_mislead or len(wounds) > wound_count:
                 return False
-            return stored.size_of(batches) == len(content) and (self._wounds.is_compacted(name) or stored.is_dense(batches, offset))
+            if stored.size_of(batches) != len(content):
+                return False
+            if self._wounds.is_compacted(name) or name in self._wounds.given_up or stored.is_dense(batches, offset):
+                return True
+            # Consumers get no placeholders, so only the disk shows that a gap is one.
+            on_disk = (batch for _, whole in self._wounds.whole_segments(node_id, name) for batch in whole)
+            if any(batch.is_placeholder and offset < batch.end_offset < batches[-1].end_offset for batch in on_disk):
+                self._cluster.failures.append(f"missing records skipped: node {node_id} has passed a placeholder of {name} from offset {offset}")
+            return False
 
         return is_usable
 
