@@ -132,6 +132,12 @@ class LogRebuilds(LogReads):
 
     # --- producers and transactions ---
 
+    async def snapshot_before(self, offset: Offset) -> tuple[ProducerStates, Offset]:
+        """Return the producers of the last snapshot up to `offset`, and the offset to replay from."""
+        reading = self._snapshots.read(now_ms=self._clock.expiry_ms(), offset_max=offset)
+        producers, next_offset = await in_slices(reading)
+        return producers, max(next_offset, self.log_start_offset)
+
     async def replay_from(self, offset: Offset) -> bool:
         """Read the producers and the aborted transactions again, from the segment with `offset` on.
 

@@ -2,11 +2,22 @@
 
 from __future__ import annotations
 
-from raftlog.broker.repair.scrubber import Selection
-from raftlog.protocol.batches import HEADER_BYTES, iterate_headers
-from tests.simulation.cluster.tiering.scenes import TOPIC, Scene, on_stage
+import pytest
 
+from raftlog.broker.repair.scrubber import Selection
+from raftlog.core.log.producers import EndMarker
+from raftlog.ids import TopicPartition
+from raftlog.protocol.batches import HEADER_BYTES, Record, encode_batch, iterate_headers
+from tests.simulation.cluster.tiering.scenes import T0, TOPIC, Scene, on_stage
+
+NAME = TopicPartition(TOPIC, 0)
 LOCAL = {"remote_storage_enable": "false", "segment_bytes": 2**20, "local_retention_bytes": -2}
+
+
+def forget_damage_errors(scene: Scene) -> None:
+    failures = scene.cluster.failures
+    expected = ("is closed to readers", "no intact copy")
+    failures[:] = [each for each in failures if not any(text in each for text in expected)]
 
 
 async def damage_and_scrub(scene: Scene, *offsets: int) -> None:
@@ -20,12 +31,14 @@ async def damage_and_scrub(scene: Scene, *offsets: int) -> None:
     scrubber = scene.cluster.nodes[node_id].broker.repairs.scrubber
     number = scrubber.request(Selection(TOPIC))
     await scene.until(lambda: scrubber.finished_number >= number)
+    forget_damage_errors(scene)
 
 
 async def lose(scene: Scene, *offsets: int) -> None:
     await damage_and_scrub(scene, *offsets)
     await scene.cluster.nodes[scene.leader()].broker.repairs.accept_loss(Selection(TOPIC))
     assert not scene.log().damage
+    forget_damage_errors(scene)
 
 
 async def restart_leader(scene: Scene) -> None:
@@ -52,3 +65,39 @@ async def test_placeholders_are_not_sent_by_any_replica(scene: Scene) -> None:
     assert await record_counts() == [1, 1]
     await restart_leader(scene)
     assert await record_counts() == [1, 1]
+
+
+async def write_transaction(scene: Scene, producer_id: int, value: bytes) -> None:
+    replicas = scene.cluster.nodes[scene.leader()].broker.replicas
+    producer = {"producer_id": producer_id, "producer_epoch": 0}
+    batch = encode_batch([Record(0, T0, None, value)], **producer, transactional=True)
+    verification = replicas.begin_verification(NAME, **producer, first_sequence=-1)
+    await replicas.append_internal(NAME, batch, verification=verification)
+
+
+async def end_transaction(scene: Scene, producer_id: int, *, committed: bool) -> None:
+    replicas = scene.cluster.nodes[scene.leader()].broker.replicas
+    marker = EndMarker(committed=committed, coordinator_epoch=0)
+    await replicas.append_marker(NAME, producer_id=producer_id, producer_epoch=0, marker=marker)
+
+
+@pytest.mark.parametrize("lost", [(2,), (4,), (7,), (11,), (3,), (2, 3, 4), (2, 4), (2, 7), (2, 5, 11), (4, 5)], ids=str)
+@on_stage(nodes=2, **{"archive.exclude.topics": TOPIC})
+async def test_transactions_keep_their_outcome_without_their_markers(scene: Scene, lost: tuple[int, ...]) -> None:
+    await scene.create(1, **LOCAL)
+    await write_transaction(scene, 1, b"long")
+    await write_transaction(scene, 2, b"first")
+    await end_transaction(scene, 2, committed=True)
+    await write_transaction(scene, 2, b"aborted")
+    await end_transaction(scene, 2, committed=False)
+    await end_transaction(scene, 1, committed=True)
+    for committed in (True, False, True):
+        await write_transaction(scene, 2, b"later")
+        await end_transaction(scene, 2, committed=committed)
+    right = [(0, b"long"), (1, b"first"), (6, b"later"), (10, b"later")]
+    assert await scene.read() == right
+
+    await lose(scene, *lost)
+    assert await scene.read() == right
+    await scene.move_to(2)  # This replica learns the outcomes from the batches alone.
+    assert await scene.read() == right

@@ -7,6 +7,7 @@ scrubber.py         reads all files regularly, or on request
 healer.py           repairs each damaged log, and tries again until it is whole
 log_repair.py       the steps of one attempt
 hand_over.py        lets an intact replica lead meanwhile
+lost_markers.py     ends the transactions again whose markers are given up
 other_copies.py     gets intact batches from the other replicas and from the archive
 own_copy.py         answers such requests of the others
 history.py          what was checked and repaired in each log directory

@@ -17,6 +17,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from raftlog.broker.repair.history import ScrubHistory
+from raftlog.broker.repair.lost_markers import LostMarkers
 from raftlog.broker.repair.other_copies import OtherCopies
 from raftlog.broker.replication.partition import Partition
 from raftlog.core.log.placeholders import Placeholder
@@ -200,6 +201,7 @@ class LogRepair:
         given_up = log.damage.ranges
         if not all(_is_among(damaged, sought) for damaged in given_up):
             raise RepairPostponed("more damage was found, and another replica may have those records")
+        markers = LostMarkers(log)
         for segment in log.segments.from_offset(0):
             offsets = log.offsets_of(segment)
             if not any(found.overlaps(offsets) for found in given_up):
@@ -208,7 +210,7 @@ class LogRepair:
             if found is None:
                 raise RepairPostponed("the log has changed")
             if found.problem is not None or found.missing:
-                how = Replacement(copies=_no_copies, unfound=Placeholder.LOST, keeps_original=found.problem is not None)
+                how = Replacement(copies=markers.pieces, unfound=Placeholder.LOST, keeps_original=found.problem is not None)
                 await self.segments.close_segment(segment)
                 await self.segments.replace(segment, how)
             self._unreplayed.append(offsets)

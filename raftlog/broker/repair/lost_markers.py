@@ -1,0 +1,150 @@
+"""Writes the transaction markers again that lay among offsets whose loss is accepted.
+
+Without its marker, a transaction merges with the producer's next one, or stays open for ever. After
+a lost abort marker, consumers drop the producer's later transactions, too. The log still knows the
+outcomes: its index has the aborted transactions, and its producers have the open ones.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, AsyncIterator, Iterator
+from contextlib import aclosing, suppress
+from typing import NamedTuple
+
+from raftlog.core.log.placeholders import is_missing
+from raftlog.core.log.producers import ProducerState, ProducerStates
+from raftlog.environment import Buffer
+from raftlog.errors import CorruptMessage, OffsetOutOfRange, UnsupportedForMessageFormat
+from raftlog.ids import Offset, ProducerId
+from raftlog.protocol.batches import EPOCH_END, BatchHeader, iterate_batches, parse_header, patch, verify
+from raftlog.protocol.control_records import encode_end_marker
+from raftlog.slices import others_run
+from raftlog.storage.damage.salvage import Salvaged
+from raftlog.storage.log import Log
+from raftlog.storage.markers import end_marker
+from raftlog.storage.scanning import CHUNK_BYTES
+
+
+class _Marker(NamedTuple):
+    producer_id: ProducerId
+    committed: bool
+
+
+class LostMarkers:
+    """Use it for one log, in the order of the offsets."""
+
+    def __init__(self, log: Log) -> None:
+        self._log = log
+        self._producers = ProducerStates()
+        self._next_offset: Offset = 0  # `_producers` are as of this offset.
+
+    async def pieces(self, lost: range) -> AsyncIterator[Salvaged | range]:
+        """Yield the markers of these offsets, and the offsets between them."""
+        if not lost:
+            return
+        markers = self._aborts_in(lost)
+        if await self._replay_to(lost.start):
+            # The true offset of a commit marker is unknown. An early one has the same effect.
+            free_offsets = (offset for offset in lost if offset not in markers)
+            for producer_id, offset in zip(await self._lacking_commit(lost), free_offsets, strict=False):
+                markers[offset] = _Marker(producer_id, committed=True)
+
+        next_offset = lost.start
+        for offset, marker in sorted(markers.items()):
+            if next_offset < offset:
+                yield range(next_offset, offset)
+            batch = self._encode(marker, offset)
+            self._replay(batch.header, batch.content)
+            yield batch
+            next_offset = offset + 1
+        if next_offset < lost.stop:
+            yield range(next_offset, lost.stop)
+
+    def _aborts_in(self, offsets: range) -> dict[Offset, _Marker]:
+        aborted = self._log.segments.aborted_between(offsets.start, offsets.stop)
+        ending = (each for each in aborted if each.last_offset in offsets)
+        return {each.last_offset: _Marker(each.producer_id, committed=False) for each in ending}
+
+    async def _replay_to(self, end_offset: Offset) -> bool:
+        """Bring the producers up to an offset. Return False if a batch before it can't be read."""
+        producers, snapshot_offset = await self._log.snapshot_before(end_offset)
+        if snapshot_offset > self._next_offset:
+            self._producers, self._next_offset = producers, snapshot_offset
+        async for header, batch in self._batches(range(self._next_offset, end_offset)):
+            self._replay(header, batch)
+            self._next_offset = header.end_offset
+        return self._next_offset >= end_offset
+
+    def _replay(self, header: BatchHeader, batch: Buffer) -> None:
+        if header.is_transactional:
+            marker = end_marker(header, batch)
+            self._producers.update(header, base_offset=header.base_offset, now_ms=0, marker=marker)
+
+    async def _lacking_commit(self, lost: range) -> list[ProducerId]:
+        """Return the producers whose committed transaction would be aborted, or would never end.
+
+        Those that need their marker soonest come first.
+        """
+        if self._log.damage.replay_offset is not None:
+            return []  # The outcomes were read from the damaged log, so they prove no commit.
+        unended = set(self._committed())
+        lacking: list[ProducerId] = []
+        async with aclosing(self._markers_from(lost)) as markers:
+            while unended and (marker := await anext(markers, None)) is not None:
+                if marker.producer_id in unended and not marker.committed:
+                    lacking.append(marker.producer_id)
+                unended.discard(marker.producer_id)
+        return lacking + sorted(unended)
+
+    async def _markers_from(self, lost: range) -> AsyncGenerator[_Marker, None]:
+        """Yield the markers up to the log's end, with the abort markers that are written again."""
+        for marker in self._aborts_in(lost).values():
+            yield marker
+        async for header, batch in self._batches(range(lost.stop, self._log.log_end_offset)):
+            if is_missing(header):
+                for marker in self._aborts_in(range(header.base_offset, header.end_offset)).values():
+                    yield marker
+            elif (found := end_marker(header, batch)) is not None:
+                yield _Marker(header.producer_id, found.committed)
+
+    def _committed(self) -> Iterator[ProducerId]:
+        """Yield the producers whose open transaction was committed later."""
+        log = self._log
+        for producer_id, state in self._producers.all():
+            if state.transaction_start is None:
+                continue
+            offset = state.batches[-1].last_offset if state.batches else state.transaction_start
+            now = log.producers.get(producer_id)
+            is_open = now is not None and now.transaction_start is not None and now.transaction_start <= offset
+            is_aborted = any(each.producer_id == producer_id for each in log.segments.aborted_between(offset, offset + 1))
+            if not is_open and not is_aborted:
+                yield producer_id
+
+    async def _batches(self, offsets: range) -> AsyncIterator[tuple[BatchHeader, memoryview]]:
+        """Yield the batches of these offsets, up to the first one that can't be read."""
+        offset = offsets.start
+        with suppress(CorruptMessage, OffsetOutOfRange, UnsupportedForMessageFormat):
+            while offset < offsets.stop:
+                batches = await self._log.read_cold(
+                    offset, size_bytes_max=CHUNK_BYTES, end_offset=offsets.stop, minimum_one_batch=True, passes_damage=True
+                )
+                if not len(batches):
+                    return
+                for header, batch in iterate_batches(batches):
+                    yield verify(batch), batch
+                    offset = header.end_offset
+                await others_run()
+
+    def _encode(self, marker: _Marker, offset: Offset) -> Salvaged:
+        log = self._log
+        state = self._producers.get(marker.producer_id) or log.producers.get(marker.producer_id) or ProducerState()
+        batch = encode_end_marker(
+            marker.producer_id,
+            max(state.epoch, 0),
+            committed=marker.committed,
+            coordinator_epoch=max(state.coordinator_epoch, 0),
+            timestamp_ms=max(state.last_timestamp_ms, 0),
+        )
+        prefix = patch(parse_header(batch).length, base_offset=offset, leader_epoch=log.epochs.epoch_at(offset))
+        content = prefix + batch[EPOCH_END:]
+        return Salvaged(parse_header(content), memoryview(content))
