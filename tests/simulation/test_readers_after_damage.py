@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import pytest
 
 from raftlog.broker.repair.scrubber import Selection
@@ -9,6 +11,7 @@ from raftlog.core.log.producers import EndMarker
 from raftlog.ids import TopicPartition
 from raftlog.protocol.batches import HEADER_BYTES, Record, encode_batch, iterate_headers
 from tests.simulation.cluster.tiering.scenes import T0, TOPIC, Scene, on_stage
+from tests.simulation.test_archived_copies import INTERVAL_S
 
 NAME = TopicPartition(TOPIC, 0)
 LOCAL = {"remote_storage_enable": "false", "segment_bytes": 2**20, "local_retention_bytes": -2}
@@ -101,3 +104,14 @@ async def test_transactions_keep_their_outcome_without_their_markers(scene: Scen
     assert await scene.read() == right
     await scene.move_to(2)  # This replica learns the outcomes from the batches alone.
     assert await scene.read() == right
+
+
+@on_stage()
+async def test_a_topic_that_is_not_tiered_is_repaired_from_its_copy(scene: Scene) -> None:
+    await scene.create(**LOCAL)
+    for _ in range(2):
+        await scene.write(20)
+        await asyncio.sleep(2 * INTERVAL_S)
+    await damage_and_scrub(scene, 1, 19, 20, 39)
+    assert not scene.log().damage
+    assert await scene.read() == scene.written

@@ -11,8 +11,10 @@ from typing import Final
 
 from raftlog.broker.replication.hosted import HostedPartitions
 from raftlog.broker.replication.partition import Partition
+from raftlog.broker.replication.remote import RemoteLogs
 from raftlog.broker.replication.replica_reads import ReplicaRead, ReplicaReads
 from raftlog.core.log.placeholders import is_missing, stands_for_damage
+from raftlog.core.tiering.copies import Head
 from raftlog.environment import Buffer
 from raftlog.errors import CorruptMessage, ErrorCode, OffsetOutOfRange, RaftlogError
 from raftlog.ids import NodeId, Offset
@@ -35,6 +37,7 @@ class OtherCopies:
         self._partition = partition
         self._hosted = hosted
         self._reads = reads
+        self._head: Head | None = None  # Of the archive's copy, if the topic is not tiered.
         state = hosted.image.partition(partition.name)
         replicas = () if state is None else sorted(state.replicas, key=lambda node_id: node_id not in state.isr)
         self.node_ids = [node_id for node_id in replicas if node_id != hosted.node_id]
@@ -75,9 +78,11 @@ class OtherCopies:
 
     async def _from_archive(self, offsets: range) -> list[Salvaged]:
         remote, partition = self._hosted.remote, self._partition
-        if remote is None or not partition.log.config.remote_storage_enable or None in self.obstacles:
+        if remote is None or None in self.obstacles:
             return []
         try:
+            if not partition.log.config.remote_storage_enable:
+                return await self._from_archived_copy(remote, offsets)
             end_offset = min(await remote.copied_end(partition) or 0, offsets.stop)
             found = await remote.read(
                 partition,
@@ -91,6 +96,14 @@ class OtherCopies:
         except RaftlogError as error:
             self.obstacles[None] = f"the archive can't be read: {error}"
             return []
+
+    async def _from_archived_copy(self, remote: RemoteLogs, offsets: range) -> list[Salvaged]:
+        partition = self._partition
+        self._head = self._head or await remote.copy_head(partition)
+        if self._head is None:
+            return []
+        batches = await remote.read_copy(partition, self._head, offsets.start, size_bytes_max=ARCHIVE_READ_BYTES)
+        return [batch for batch in self._without_gaps(batches, offsets.start) if batch.header.base_offset < offsets.stop]
 
     def _without_gaps(self, batches: Buffer, offset: Offset) -> Iterator[Salvaged]:
         """Yield the batches up to the first gap. A reader of the archive skips placeholders, so a gap there proves nothing."""

@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Final, NamedTuple, Protocol
 
 from raftlog.broker.replication.partition import Partition
+from raftlog.core.tiering.copies import Head
 from raftlog.environment import Buffer
 from raftlog.errors import StoreError
 from raftlog.ids import LeaderEpoch, Offset, ProducerId
@@ -52,6 +53,12 @@ class RemoteLogs(Protocol):
 
     async def copied_end(self, partition: Partition) -> Offset | None:
         """Return the offset after the last record of the log that the archive has, or None if it has none."""
+
+    async def copy_head(self, partition: Partition) -> Head | None:
+        """Return the head of the copy of a partition that is not tiered, or None if it has none."""
+
+    async def read_copy(self, partition: Partition, head: Head, offset: Offset, *, size_bytes_max: int) -> Buffer:
+        """Return whole batches of a copy from an offset on. The first one may exceed the size."""
 
     async def end_after(self, partition: Partition, offset: Offset, *, is_in_leader: Callable[[LeaderEpoch, Offset], Awaitable[bool]]) -> RemoteEnd:
         """Return the end of a segment that reaches `offset`. `is_in_leader` tells whether the leader has an epoch up to an end offset."""

@@ -13,17 +13,20 @@ from raftlog.broker.tiering.archive import Archive
 from raftlog.broker.tiering.remote_files import READING, RemoteFiles, Source
 from raftlog.broker.tiering.tier import Tier, remote_name
 from raftlog.core.log.epochs import EpochCache
-from raftlog.core.tiering.objects import BLOCK_BYTES, INDEXES, LOG
+from raftlog.core.tiering.copies import Head, copy_key
+from raftlog.core.tiering.objects import BLOCK_BYTES, INDEXES, LOG, MANIFEST, Manifest
 from raftlog.core.tiering.retention import PARTS_PER_SLICE, start_after_deletions
 from raftlog.core.tiering.segments import Part
 from raftlog.environment import Buffer
 from raftlog.errors import ApiError, CorruptMessage, ObjectDamaged, ObjectMissing, OffsetOutOfRange, RequestTimedOut, StoreError
 from raftlog.ids import REMOTE_METADATA_TOPIC, LeaderEpoch, Offset, ProducerId
-from raftlog.protocol.batches import HEADER_BYTES, BatchHeader, iterate_batches, parse_header, size_at, verify
+from raftlog.protocol.batches import HEADER_BYTES, BatchHeader, iterate_batches, iterate_headers, parse_header, size_at, verify
 from raftlog.protocol.control_records import encode_skip
 from raftlog.slices import in_slices
 from raftlog.storage import timestamps
+from raftlog.storage.archived_copies import list_copy, read_head
 from raftlog.storage.consumer_reads import reaches, without_empty_batches
+from raftlog.storage.stores.limits import MANIFEST_BYTES_MAX, get_limited
 from raftlog.storage.timestamps import TimestampOffset
 
 SEARCH_BYTES: Final = 64 * 1024
@@ -107,6 +110,34 @@ class ArchivedLogs:
                 except (ObjectDamaged, ObjectMissing) as damage:  # The next segment may do.
                     problem = str(damage)
         raise StoreError(problem)
+
+    # --- Copies, for a repair ---
+
+    async def copy_head(self, partition: Partition) -> Head | None:
+        store, name = self._archive.store, remote_name(partition)
+        head = await read_head(store, name, await list_copy(store, name), notice=lambda _: None)
+        if head is None or head.stamp.generation != self._archive.claim.generation_min:
+            return None  # Another owner's copy may have other records with the same leader epochs.
+        return head
+
+    async def read_copy(self, partition: Partition, head: Head, offset: Offset, *, size_bytes_max: int) -> Buffer:
+        piece = next((each for each in head.pieces if each.start_offset <= offset < each.end_offset), None)
+        if piece is None:
+            return b""
+        name = remote_name(partition)
+        key = copy_key(name, piece.stamp)
+        try:
+            _, segment = Manifest.parse(await get_limited(self._archive.store, key + MANIFEST, MANIFEST_BYTES_MAX)).described()
+        except ValueError as error:
+            raise ObjectDamaged(f"{key}{MANIFEST} can't be used: {error}") from None
+        source = Source(key, name, segment)
+        position = await self._first_with_record(partition, source, offset)
+        if position >= segment.size_bytes:
+            return b""
+        first = await self._header_at(source, position)
+        content = await self._files.read(source, position, max(size_bytes_max, first.size_bytes))
+        whole_bytes = sum(header.size_bytes for _, header in iterate_headers(content))
+        return memoryview(content)[:whole_bytes]
 
     # --- Fetches ---
 
