@@ -59,6 +59,10 @@ class ObjectMissing(StoreError):
     """An object was not found. So is every object of a drive that is not mounted, if its empty directory is there."""
 
 
+class ObjectUnreadable(StoreError):
+    """The store works, but can't read this object: it has a bad block, or is in a cold storage class. This may pass."""
+
+
 class ObjectDamaged(StoreError):
     """An object of the archive has the wrong content. The message names it."""
 

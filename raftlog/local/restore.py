@@ -29,7 +29,7 @@ from raftlog.core.metadata.image import MetadataImage
 from raftlog.core.tiering.owners import ALL_BROKERS, RUN_TAKE, Link, link_key
 from raftlog.core.tiering.state import State, is_carried
 from raftlog.environment import ObjectStore
-from raftlog.errors import ConfigError, RaftlogError, StoreError
+from raftlog.errors import ConfigError, ObjectUnreadable, RaftlogError, StoreError
 from raftlog.ids import REMOTE_METADATA_TOPIC
 from raftlog.quorum.disk.snapshots import write_bootstrap_checkpoint
 from raftlog.restore.expiry import ExpiredTopic, expired_text, expired_topics, expiry_notices, keeping_all
@@ -40,6 +40,7 @@ from raftlog.restore.plan import Plan, make_plan
 from raftlog.restore.report import Findings, findings_of
 from raftlog.restore.survey import Survey, Surveyor
 from raftlog.restore.topics import Selection, own_topic
+from raftlog.restore.unreadable import UnreadableAsDamaged
 from raftlog.storage.archived_cluster import link_numbers, mend_links, read_last_whole_link, take_over
 from raftlog.storage.stores.opening import open_store
 from raftlog.text.display import counted, duration_text, iso_time
@@ -83,6 +84,8 @@ def restore_cluster(options: RestoreOptions, *, on_progress: OnProgress = lambda
             folder = Path(stack.enter_context(tempfile.TemporaryDirectory())) if options.dry_run else stack.enter_context(filling(options.directory))
             runner, store = stack.enter_context(asyncio.Runner()), open_store(settings_of_store(pairs))
             stack.callback(lambda: runner.run(store.close()))
+            if options.accept_loss or options.dry_run:
+                store = UnreadableAsDamaged(store)
             restorer = _Restorer(options, runner, store, folder, on_progress)
             return restorer.run(pairs)
     except KeyboardInterrupt as interrupt:
@@ -91,6 +94,8 @@ def restore_cluster(options: RestoreOptions, *, on_progress: OnProgress = lambda
         raise
     except (RaftlogError, ClientError, OSError) as error:
         known = file_error(error.filename or options.directory, error) if isinstance(error, OSError) else error
+        if isinstance(error, ObjectUnreadable):
+            known = ClientError(f"{error}. If this lasts, restore the rest with --accept-loss")
         if restorer is not None and restorer.is_taken:
             raise ClientError(f"{known}. {TAKEN}") from None
         raise known if isinstance(known, ClientError) else ClientError(str(known)) from None

@@ -160,7 +160,7 @@ class _Downloader:
         end_offset = min(source.end_offset, self._wanted.end_offset)
         try:
             content = bytes(await self._store.get(f"{source.key}{LOG}", start=0, end=source.size_bytes or OBJECT_BYTES_MAX))
-        except ObjectMissing:
+        except (ObjectMissing, ObjectDamaged):
             return
         is_after_damage, first_offset = False, self._offset
         batches = salvage_changed(content, source) if source in self._changed else salvage(content, source.size_bytes)

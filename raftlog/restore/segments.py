@@ -277,4 +277,6 @@ class SegmentReader:
                     return f"{listed.key}{suffix} has {size_bytes} bytes, not {expected}"
             except ObjectMissing:
                 return f"{listed.key}{suffix} is missing"
+            except ObjectDamaged as error:
+                return str(error)
         return None

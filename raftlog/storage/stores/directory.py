@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import BinaryIO, Final, TypeVar
 
 from raftlog.environment import Buffer, StoredObject
-from raftlog.errors import ObjectMissing, StoreError, StoreFull
+from raftlog.errors import ObjectMissing, ObjectUnreadable, StoreError, StoreFull
 from raftlog.storage.stores.drafts import DRAFTS, Draft, sync_folder
 from raftlog.storage.stores.keys import checked_key, checked_prefix
 from raftlog.storage.stores.threads import Threads
@@ -33,6 +33,7 @@ _OTHER_FOLDERS: Final = frozenset(
 )
 _OTHER_FILES: Final = ("._", ".DS_Store", ".nfs", ".smb", "Thumbs.db", "desktop.ini")
 _NO_ROOM: Final = (errno.ENOSPC, errno.EDQUOT)
+_BAD_BLOCK: Final = (errno.EIO, errno.EBADMSG)  # The second is a wrong checksum of the file system.
 _LONG_NAME: Final = re.compile(r"(?<![^/])[^/]{200}(?=[^/]{56})")
 _SPLIT_NAME: Final = re.compile(r"(?<![^/])([^/]{200})\+/")
 
@@ -101,6 +102,10 @@ class DirectoryStore:
                     return read(file, os.fstat(file.fileno()).st_size)
             except (FileNotFoundError, NotADirectoryError, IsADirectoryError):
                 raise ObjectMissing(f"{os.path.join(self._name, _path_of(key))} is missing") from None
+            except OSError as error:
+                if error.errno not in _BAD_BLOCK:
+                    raise
+                raise ObjectUnreadable(f"{os.path.join(self._name, key)}: {error.strerror}") from None
 
         return await self._run(key, open_and_read)
 

@@ -19,7 +19,7 @@ from obstore.exceptions import BaseError
 
 from raftlog.config.archive_url import Bucket
 from raftlog.environment import Buffer, StoredObject
-from raftlog.errors import ConfigError, ObjectMissing, StoreError, StoreFull
+from raftlog.errors import ConfigError, ObjectMissing, ObjectUnreadable, StoreError, StoreFull
 from raftlog.storage.stores.keys import checked_key, checked_prefix
 from raftlog.storage.stores.s3_access import Access
 
@@ -132,6 +132,8 @@ class S3Store:
         if number == _INSUFFICIENT_STORAGE or _NO_ROOM.search(name) or _NO_ROOM_MESSAGE.search(text):
             return StoreFull(f"the archive {self._bucket} is full: the server answered {answer}")
         hint = _HINTS.get(name) or _HINTS.get(number)
+        if name == "InvalidObjectState":
+            return ObjectUnreadable(f"{where}: the server answered {answer}; {hint}")
         error = _Answered(f"{where}: the server answered {answer}" + (f"; {hint}" if hint else "") + ("" if code else _proxy_hint(self._endpoint)))
         error.status, error.code = number, name
         return error

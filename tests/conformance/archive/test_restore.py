@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import dataclasses
+import errno
 import functools
 import json
 import shutil
@@ -42,6 +43,7 @@ from raftlog.restore.report import RestorableTopic
 from raftlog.restore.transactions import TornTransactions
 from raftlog.slices import at_once
 from raftlog.storage.files import OsFiles
+from raftlog.system import files
 from raftlog.testing import Cluster
 from tests.in_process import run_here
 from tests.json_fields import check_fields
@@ -360,6 +362,27 @@ def test_a_damaged_copy_and_a_missing_last_segment_are_losses(archive: Path) -> 
     losses = restore(archive, "--dry-run", status=1)["losses"]
     assert losses[0].startswith("orders-0: the archive lacks the offsets") and losses[0].endswith(f" to {COUNT + 2}")
     assert "prices-0: the archive lacks the offsets 0 to 19" in losses
+
+
+def test_an_unreadable_object_costs_only_what_it_held(archive: Path, tmp_path: Path) -> None:
+    def unreadable(bad: Path) -> Any:
+        def open_file(path: str, flags: int) -> int:
+            if Path(path).parts[-3:] == bad.parts[-3:]:
+                raise OSError(errno.EIO, "Input/output error")
+            return files.open_file(path, flags)
+
+        return mock.patch("raftlog.storage.stores.directory.open_file", open_file)
+
+    newest_of_kinds = {(path.parent, path.suffix): path for path in sorted(archive.rglob("*")) if path.is_file()}
+    for path in newest_of_kinds.values():
+        with unreadable(path):
+            assert restore_cluster(RestoreOptions(archive=str(archive), directory=tmp_path / "new", dry_run=True, verify=True)).findings
+
+    with unreadable(max(archive.glob("raftlog/copies/prices-*/0/*.log"))):
+        assert "--accept-loss" in restore(archive, "--dir", tmp_path / "new", status=1)
+        report = restore(archive, "--dir", tmp_path / "new", "--nodes", 1, "--accept-loss")
+    assert "Input/output error" in str(report["losses"])
+    assert ends_of(report)["orders-0"] == ENDS["orders-0"]
 
 
 def test_a_copy_ends_before_its_damaged_last_piece(tmp_path: Path) -> None:
