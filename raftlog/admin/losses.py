@@ -2,17 +2,25 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator, Mapping, Sequence
+from typing import Final
 
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, NotAuthorized, Unreachable
 from raftlog.ids import TopicPartition
+from raftlog.protocol.batches import Compression
+from raftlog.protocol.lost_schemas import loss_record
 from raftlog.protocol.repair_requests import ScrubAction
 from raftlog.protocol.scrub_report import ScrubReport
 
 from .damage_results import REPAIRING, Damage, Loss, of_open_damage
 from .queries.partitions import partitions_in
+from .queries.records import PartitionClient
 from .queries.scrubs import IS_DOWN, required_report, running_brokers, send_scrub
+
+SCHEMAS: Final = TopicPartition("_schemas", 0)
+IDS_AT_RISK: Final = "new schemas may get the ids of lost ones, because _schemas can't be written"
 
 
 def find_loss(brokers: Brokers, partitions: Sequence[TopicPartition]) -> Loss:
@@ -67,6 +75,28 @@ def accept(brokers: Brokers, loss: Loss, *, force: bool) -> None:
     """Let each damaged replica open these offsets. Raises ClientError."""
     if not force:
         refuse_doubts(loss)
+    has_schemas = any(_name_of(found) == SCHEMAS for found in loss.damage)
+    # This comes first, because a registry gives out ids as soon as it can pass the damage.
+    problem = _skip_schema_ids(brokers) if has_schemas else None
+    if problem is not None and not force:
+        raise ClientError(f"nothing was given up: {IDS_AT_RISK}: {problem}. To give the records up anyway, force it")
+    _open_replicas(brokers, loss)
+    # The write may have failed because followers were stuck at the damage.
+    if problem is not None and (problem := _skip_schema_ids(brokers)) is not None:
+        raise ClientError(f"the records were given up, but {IDS_AT_RISK}: {problem}")
+
+
+def _skip_schema_ids(brokers: Brokers) -> ClientError | None:
+    """Tell the registries not to give out the lost ids again. Return why that has failed, or None."""
+    record = loss_record(now_ms=time.time_ns() // 1_000_000)
+    try:
+        PartitionClient(brokers, SCHEMAS).write([record], Compression.NONE)
+    except ClientError as error:
+        return error
+    return None
+
+
+def _open_replicas(brokers: Brokers, loss: Loss) -> None:
     replicas = dict.fromkeys((found.broker, _name_of(found)) for found in loss.damage)
     for node_id, name in replicas:
         # The request names no offsets, and a person may have taken long to agree.

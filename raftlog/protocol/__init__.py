@@ -5,7 +5,7 @@ newer.py, newer_schemas.py    the versions that kio lacks
 schema_modules.py    loads all these schemas quickly
 produce.py, fetch.py, replica_fetch.py    the same for the two busiest APIs, by hand
 batches.py        record batches. partial_batches.py, compression.py and checksum.py do the rest for them
-control_records.py, consumer_protocol.py, principals.py    smaller formats
+control_records.py, lost_schemas.py, consumer_protocol.py, principals.py    smaller formats
 aside_report.py, archive_report.py, health_report.py    what a broker tells `raftlog doctor`
 repair_requests.py, scrub_report.py   our own requests that check and repair replicas; what a broker has found
 archive_questions.py    what the commands ask a broker about its archive

@@ -11,6 +11,7 @@ from uuid import UUID
 
 import msgspec
 
+from raftlog.protocol.lost_schemas import LOSS_PREFIX, SKIPPED_IDS
 from raftlog.registry.contexts import DEFAULT_CONTEXT, context_of, normal, qualified
 from raftlog.registry.records import (
     CLEAR_SUBJECT,
@@ -18,6 +19,7 @@ from raftlog.registry.records import (
     CONTEXT,
     DELETE_SUBJECT,
     MODE,
+    NOOP,
     NUMBER_MAX,
     SCHEMA,
     Key,
@@ -43,6 +45,7 @@ class State:
         self._ids: dict[tuple[str, UUID], dict[str, int]] = {}  # By context and content, then by format: the GUID does not include it.
         self._users: dict[Place, set[Place]] = defaultdict(set)  # The schemas that refer to a schema.
         self._last_ids: dict[str, int] = {}
+        self._skipped_count = 0  # The ids that a new context skips: its records may have been lost.
         self._used_ids: dict[str, set[int]] = defaultdict(set)  # With those of schemas that are gone.
         self._settings: dict[Key, dict[str, Any]] = {}
         self._notes: dict[Place, tuple[StoredSchema, UUID, int | None]] = {}  # With the GUID, and the time of the record.
@@ -89,7 +92,7 @@ class State:
 
     def next_id(self, context: str) -> int:
         """Return the id after the highest. If an import has taken the last one, return the first of the longest run of unused ids."""
-        last = self._last_ids.get(context, FIRST_ID - 1)
+        last = self._last_ids.get(context, FIRST_ID - 1 + self._skipped_count)
         if last >= NUMBER_MAX:
             used = sorted({FIRST_ID - 1, NUMBER_MAX, *(one for one in self._used_ids[context] if FIRST_ID <= one < NUMBER_MAX)})
             last, _ = max(pairwise(used), key=lambda pair: pair[1] - pair[0])
@@ -132,6 +135,8 @@ class State:
             self._set(key, value)
         elif key.kind == CONTEXT and key.context not in (None, DEFAULT_CONTEXT):
             (self.contexts.discard if value is None else self.contexts.add)(key.context or "")
+        elif key.kind == NOOP and (key.subject or "").startswith(LOSS_PREFIX):
+            self._skip_ids()
         elif isinstance(value, dict) and key.subject is not None:
             last = value.get("version", 0)
             if not isinstance(last, int):
@@ -141,6 +146,10 @@ class State:
                     self._replace(key.subject, schema.version, None)
                 elif key.kind == DELETE_SUBJECT and schema.version <= last:
                     self._replace(key.subject, schema.version, msgspec.structs.replace(schema, deleted=True), self.timestamp_ms(schema))
+
+    def _skip_ids(self) -> None:
+        self._skipped_count += SKIPPED_IDS
+        self._last_ids = {context: last + SKIPPED_IDS for context, last in self._last_ids.items()}
 
     def _set(self, key: Key, value: Value) -> None:
         if isinstance(value, dict):
@@ -177,7 +186,7 @@ class State:
         self._ids.setdefault((context, guid), {}).setdefault(schema.kind, schema.id)
         self._used_ids[context].add(schema.id)
         self.contexts.add(context)
-        self._last_ids[context] = max(schema.id, self._last_ids.get(context, 0))
+        self._last_ids[context] = max(schema.id, self._last_ids.get(context, self._skipped_count))
         for reference in schema.needs:
             self._users[referred(subject, reference)].add(place)
 

@@ -12,11 +12,11 @@ from typing import Final, NamedTuple
 
 from raftlog.errors import MessageTooLarge
 from raftlog.protocol.batches import Record, encode_batch, iterate_batches, iterate_records
+from raftlog.protocol.lost_schemas import SKIPPED_IDS
 from raftlog.registry.contexts import context_of, qualified, unqualified
 from raftlog.registry.records import NUMBER_MAX, SCHEMA, Key, StoredSchema, encode_key, encode_value
 from raftlog.registry.state import State
 
-SKIPPED_IDS: Final = 10_000
 GAP_SUBJECT: Final = "_raftlog-restore"
 UNPACKED_BYTES_MAX: Final = 32 * 1024 * 1024  # A registry leaves out larger batches, too.
 

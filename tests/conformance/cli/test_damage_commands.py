@@ -20,6 +20,9 @@ from raftlog.client.session import Session
 from raftlog.console.server import make_app
 from raftlog.ids import TopicPartition
 from raftlog.protocol import scrub_report
+from raftlog.protocol.lost_schemas import SKIPPED_IDS
+from raftlog.registry.records import SCHEMA, Key, StoredSchema, encode_key, encode_value
+from raftlog.registry.state import State
 from raftlog.server.metrics.families import families
 from raftlog.slices import at_once
 from raftlog.storage.file_damage import DamagedFile
@@ -232,3 +235,23 @@ def test_a_scrub_fails_if_a_file_of_the_node_stays_damaged(site: Site) -> None:
     site.cluster.node(1).broker.repairs.scrubber.check_node_files = mock.AsyncMock(return_value=[unrepaired])
     shown, _ = site.run("cluster", "scrub", status=1)
     assert "/d/quorum-state" in shown and "1 still damaged" in shown
+
+
+def test_the_id_of_a_lost_schema_is_not_given_out_again(site: Site) -> None:
+    site.admin.create_topic("_schemas", assignment=[[1]], configs={"cleanup.policy": "compact", "min.insync.replicas": "1"})
+    catch_up(site.cluster)
+    for subject, schema_id in (("kept", 1), ("gone", 2)):
+        value = encode_value(StoredSchema(subject, 1, schema_id, schema='"int"'))
+        site.admin.produce("_schemas", [Record(key=encode_key(Key(SCHEMA, subject, 1)), value=value)])
+    (path,) = site.directory(1).glob("_schemas-0/*.log")
+    with path.open("r+b") as file:
+        file.seek(path.read_bytes().index(b"gone"))
+        file.write(b"!")
+    site.admin.scrub("_schemas")
+    site.admin.accept_loss("_schemas")
+
+    state = State()
+    for record in site.admin.consume("_schemas"):
+        state.replay(record.key, record.value)
+    assert list(state.subjects()) == ["kept"]
+    assert (state.next_id("."), state.next_id(".other")) == (2 + SKIPPED_IDS, 1 + SKIPPED_IDS)
