@@ -10,6 +10,7 @@ from raftlog.broker.repair.scrubber import Selection
 from raftlog.core.log.producers import EndMarker
 from raftlog.ids import TopicPartition
 from raftlog.protocol.batches import HEADER_BYTES, Record, encode_batch, iterate_headers
+from raftlog.storage.damage.inspection import MISSING_REASON
 from tests.simulation.cluster.tiering.scenes import T0, TOPIC, Scene, on_stage
 from tests.simulation.test_archived_copies import INTERVAL_S
 
@@ -115,3 +116,15 @@ async def test_a_topic_that_is_not_tiered_is_repaired_from_its_copy(scene: Scene
     await damage_and_scrub(scene, 1, 19, 20, 39)
     assert not scene.log().damage
     assert await scene.read() == scene.written
+
+
+@on_stage(**{"archive.exclude.topics": TOPIC})
+async def test_a_damaged_range_does_not_get_the_reason_of_another(scene: Scene) -> None:
+    await scene.create(**LOCAL)
+    await scene.write(6)
+    await damage_and_scrub(scene, 1, 4)
+    for _ in range(2):  # Later attempts keep the reasons.
+        first, second = scene.log().damage.ranges
+        assert "at offset 1 " in first.reason
+        assert second.reason == MISSING_REASON
+        await asyncio.sleep(5)

@@ -112,10 +112,16 @@ class LogRepair:
         if not missing and replay_offset is not None and replay_offset < offsets.stop:
             self._unreplayed.append(offsets)  # Its index of aborted transactions may be wrong.
         else:
-            log.damage.replace(offsets, (_missing_range(each, reason) for each in missing))
+            log.damage.replace(offsets, [self._missing_range(each, found) for each in missing])
         log.damage.keep_within(range(log.log_start_offset, log.log_end_offset))
         if reason and not missing:
             self._report("repaired", segment.base_offset, offsets, reason)
+
+    def _missing_range(self, offsets: range, found: Inspection) -> DamagedRange:
+        """An inspection ends at the first damage, so its problem does not explain other ranges."""
+        is_other = found.problem_offset is not None and found.problem_offset not in offsets
+        reason = None if is_other else self.log.damage.confirmed_reason(offsets)
+        return DamagedRange(start_offset=offsets.start, end_offset=offsets.stop, reason=reason or MISSING_REASON, is_confirmed=True)
 
     async def _has_copy(self, missing: list[range]) -> bool:
         if self._needs_whole_copy:
@@ -249,10 +255,6 @@ class LogRepair:
 
 def _is_among(found: DamagedRange, others: tuple[DamagedRange, ...]) -> bool:
     return any(each.start_offset <= found.start_offset and found.end_offset <= each.end_offset for each in others)
-
-
-def _missing_range(offsets: range, reason: str | None) -> DamagedRange:
-    return DamagedRange(start_offset=offsets.start, end_offset=offsets.stop, reason=reason or MISSING_REASON, is_confirmed=True)
 
 
 async def _no_copies(offsets: range) -> AsyncIterator[Piece]:

@@ -53,6 +53,7 @@ class Inspection:
     """The result for one segment. Only `problem` counts if there is one."""
 
     problem: str | None = None  # Why the batches are damaged.
+    problem_offset: Offset | None = None  # The first offset after the intact batches. None for a read error.
     missing: list[range] = field(default_factory=list)  # The offsets of placeholders that wait for a repair.
     gaps_crc: int = 0
     has_gaps: bool = False
@@ -87,6 +88,7 @@ async def inspect(reader: SegmentReader, expected: ExpectedSegment, indexes: Seg
     except (CorruptMessage, UnsupportedForMessageFormat) as error:
         walk.result.is_unreadable = reader.read_error is not None
         walk.result.problem = reader.read_error or f"at byte {walk.position}, {error}"
+        walk.result.problem_offset = None if walk.result.is_unreadable else walk.next_offset
         if walk.position == 0 and not walk.result.is_unreadable and await has_old_format(reader):
             walk.result.is_old_format = True
             walk.result.problem = OLD_FORMAT_REASON
@@ -113,7 +115,7 @@ class _Walk:
         self.result = Inspection()
         self.position = 0
         self._expected = expected
-        self._next_offset = expected.base_offset
+        self.next_offset = expected.base_offset
         self._epoch: LeaderEpoch | None = None  # The batches have it up to `_epoch_end`.
         self._epoch_end: Offset = 0
         self._odd_epoch: BatchHeader | None = None  # The last batch, if the log has another epoch for it.
@@ -143,9 +145,9 @@ class _Walk:
     def _check(self, header: BatchHeader, chunk: memoryview, at: int) -> None:
         base_offset = header.base_offset
         end_offset = base_offset + header.last_offset_delta + 1
-        if base_offset != self._next_offset:
+        if base_offset != self.next_offset:
             self._note_gap(base_offset)
-        self._next_offset = end_offset
+        self.next_offset = end_offset
         if header.leader_epoch != self._epoch or end_offset > self._epoch_end:
             self._check_epoch(header)
         if header.record_count == 0 and is_missing(header):
@@ -154,10 +156,10 @@ class _Walk:
             self._indexes.check(header, self.position, chunk, at)
 
     def _note_gap(self, end_offset: Offset) -> None:
-        if end_offset < self._next_offset:
-            raise CorruptMessage(f"offset {end_offset} follows offset {self._next_offset - 1}")
+        if end_offset < self.next_offset:
+            raise CorruptMessage(f"offset {end_offset} follows offset {self.next_offset - 1}")
         self.result.has_gaps = True
-        self.result.gaps_crc = with_gap(self.result.gaps_crc, start_offset=self._next_offset, end_offset=end_offset)
+        self.result.gaps_crc = with_gap(self.result.gaps_crc, start_offset=self.next_offset, end_offset=end_offset)
 
     def _note_missing(self, offsets: range) -> None:
         missing = self.result.missing
@@ -187,12 +189,12 @@ class _Walk:
         expected = self._expected
         if self._odd_epoch is not None:
             raise _wrong_epoch(self._odd_epoch)
-        if expected.is_end_known and self._next_offset > expected.end_offset:
+        if expected.is_end_known and self.next_offset > expected.end_offset:
             raise CorruptMessage(f"the last batch ends after offset {expected.end_offset - 1}")
-        if expected.is_closed and self._next_offset < expected.end_offset:
+        if expected.is_closed and self.next_offset < expected.end_offset:
             self.result.ends_early = True
             if not self._may_end_early():
-                raise CorruptMessage(f"offsets {self._next_offset} to {expected.end_offset - 1} are missing")
+                raise CorruptMessage(f"offsets {self.next_offset} to {expected.end_offset - 1} are missing")
         layout = expected.layout
         is_same_size = layout is not None and layout.size_bytes == self.position
         if is_same_size and layout is not None and layout.gaps_crc not in (None, self.result.gaps_crc):
