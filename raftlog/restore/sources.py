@@ -6,7 +6,8 @@ Each coroutine raises StoreError.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Iterator, Sequence
+from itertools import pairwise
 from typing import Final, NamedTuple
 
 from raftlog.core.tiering.objects import BLOCK_BYTES, LOG, MANIFEST, Manifest
@@ -85,7 +86,8 @@ def salvage_changed(content: bytes, source: Source) -> Iterator[Batch | None]:
     """Like `salvage`, for an object that is known to have a wrong byte.
 
     If all batches have their checksums, that byte may be in an offset, which no checksum of a batch
-    covers. Then a batch counts only if it adjoins a neighbour, or the start or end of the object.
+    covers. Then the order of the batches shows which one it is. A batch that has moved only within
+    a gap of compaction can't be told from the others, and is kept.
     """
     try:
         batches, _ = _split(content)
@@ -94,11 +96,30 @@ def salvage_changed(content: bytes, source: Source) -> Iterator[Batch | None]:
     if not batches or sum(len(batch.content) for batch in batches) != source.size_bytes:
         yield from salvage(content, source.size_bytes)
         return
-    ends_before = [source.start_offset, *(batch.header.end_offset for batch in batches[:-1])]
-    starts_after = [*(batch.header.base_offset for batch in batches[1:]), source.end_offset]
-    for batch, end_before, start_after in zip(batches, ends_before, starts_after, strict=True):
-        adjoins = batch.header.base_offset == end_before or batch.header.end_offset == start_after
-        yield batch if adjoins else None
+    # The limits of the object take the place of a neighbour at each end.
+    spans = [
+        range(source.start_offset, source.start_offset),
+        *(range(batch.header.base_offset, batch.header.end_offset) for batch in batches),
+        range(source.end_offset, source.end_offset),
+    ]
+    for place, batch in enumerate(batches, 1):
+        yield batch if _is_confirmed(spans, place) else None
+
+
+def _is_confirmed(spans: Sequence[range], place: int) -> bool:
+    """True if a batch adjoins a neighbour, is in order, or is out of order only by a neighbour's fault."""
+    before, own, after = spans[place - 1 : place + 2]
+    if before.stop == own.start or own.stop == after.start or _are_in_order(before, own, after):
+        return True
+    if _are_in_order(before, after):
+        return False
+    is_before_wrong = place > 1 and _are_in_order(spans[place - 2], own, after)
+    is_after_wrong = place + 2 < len(spans) and _are_in_order(before, own, spans[place + 2])
+    return is_before_wrong or is_after_wrong
+
+
+def _are_in_order(*spans: range) -> bool:
+    return all(first.stop <= second.start for first, second in pairwise(spans))
 
 
 def salvage(content: bytes, size_bytes: int | None) -> Iterator[Batch | None]:

@@ -26,7 +26,7 @@ from raftlog.restore.downloads import Downloads
 from raftlog.restore.metadata import NewTopic, numbers_after, place
 from raftlog.restore.partitions import Goal, Kind, RestoredPartition, choose
 from raftlog.restore.segments import SegmentReader
-from raftlog.restore.sources import salvage
+from raftlog.restore.sources import Source, salvage, salvage_changed
 from raftlog.slices import at_once
 from raftlog.storage.stores.directory import DirectoryStore
 
@@ -209,6 +209,26 @@ def test_a_batch_with_a_wrong_offset_is_named_as_lost(tmp_path: Path, offset: in
     else:
         assert found.losses[0] == f"the archive lacks the offsets {offset} to {offset}"
         assert downloaded(found) == [each for each in range(10, 20) if each != offset]
+
+
+@pytest.mark.parametrize(
+    ("offsets", "kept"),
+    [
+        ([12, 15, 18, 21], [12, 15, 18, 21]),  # The wrong byte is in a leader epoch, for example.
+        ([2, 15, 18, 21], [15, 18, 21]),
+        ([12, 2**40, 18, 21], [12, 18, 21]),
+        ([12, 15, 11, 21], [12, 15, 21]),
+        ([12, 15, 18, 99], [12, 15, 18]),
+        ([12, 19, 18, 21], [12, 21]),  # Either of the two may be wrong.
+        ([12, 2, 18, 99], [12, 18]),
+        ([99, 98, 97, 96], []),
+    ],
+)
+def test_gaps_of_compaction_are_not_taken_for_wrong_offsets(offsets: list[int], kept: list[int]) -> None:
+    batch = bytes(encode_batch([Record(0, 0, b"key", b"value")]))
+    content = b"".join(numbered(batch, offset) for offset in offsets)
+    found = salvage_changed(content, Source("key", 10, 25, len(content), is_piece=True))
+    assert [each.header.base_offset for each in found if each is not None] == kept
 
 
 def test_each_wrong_byte_costs_one_batch_at_most() -> None:
