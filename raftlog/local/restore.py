@@ -35,7 +35,7 @@ from raftlog.quorum.disk.snapshots import write_bootstrap_checkpoint
 from raftlog.restore.expiry import ExpiredTopic, expired_text, expired_topics, expiry_notices, keeping_all
 from raftlog.restore.logs import system_environment, write_logs
 from raftlog.restore.metadata import NewTopic, Numbers, first_records, notices_of, numbers_after, place
-from raftlog.restore.moments import choose_basis, restorable_moments
+from raftlog.restore.moments import At, choose_basis, listed_moments, restorable_moments
 from raftlog.restore.plan import Plan, make_plan
 from raftlog.restore.report import Findings, findings_of
 from raftlog.restore.survey import Survey, Surveyor
@@ -101,14 +101,14 @@ def restore_cluster(options: RestoreOptions, *, on_progress: OnProgress = lambda
         raise known if isinstance(known, ClientError) else ClientError(str(known)) from None
 
 
-def moments_of(archive: str, settings: Mapping[str, str] | None = None, *, on_progress: OnProgress = lambda _: None) -> list[int]:
-    """Return the times of the moments that can be restored, in milliseconds, the oldest first. Raises ClientError."""
+def moments_of(archive: str, settings: Mapping[str, str] | None = None, *, at: At = None, on_progress: OnProgress = lambda _: None) -> list[int]:
+    """Return the times of the moments up to `at` that can be restored, in milliseconds, the oldest first. Raises ClientError."""
 
     async def read(store: ObjectStore, url: str) -> list[int]:
         try:
             if not await link_numbers(store):
                 raise _no_archive(url)
-            return [each.time_ms for each in await restorable_moments(store)]
+            return [each.time_ms for each in await listed_moments(store, at)]
         finally:
             await store.close()
 

@@ -22,6 +22,7 @@ NO_MOMENT: Final = (
     "the archive has no moment: it is new, or a broker of an earlier release or of Apache Kafka was in its cluster. Groups may be ahead of "
     "their programs' output, and purged input may have no output. Reset the groups to before `complete until`"
 )
+OTHER_MOMENTS: Final = "the records that only other moments need were not verified. Check such a moment with --at"
 
 At: TypeAlias = int | Literal["latest"] | None
 """A time in milliseconds, or the newest moment, at which all partitions are cut. None: the newest moment, and all later records."""
@@ -45,10 +46,23 @@ async def restorable_moments(store: ObjectStore) -> list[MomentId]:
     return [each for each in await list_moments(store) if each.generation >= taken_generation]
 
 
+async def listed_moments(store: ObjectStore, at: At) -> list[MomentId]:
+    """Return the moments up to `at`, the oldest first. Raises InvalidArgument if all are later."""
+    moments = await restorable_moments(store)
+    wanted = _up_to(moments, at)
+    if moments and not wanted:
+        raise InvalidArgument(_no_such_moment(moments, at))
+    return wanted
+
+
+def _up_to(moments: Sequence[MomentId], at: At) -> list[MomentId]:
+    return [each for each in moments if not isinstance(at, int) or each.time_ms <= at]
+
+
 async def choose_basis(store: ObjectStore, at: At, reports: Sequence[Progress] = ()) -> Basis:
     """`reports` were read before this call. Raises InvalidArgument if the archive has no such moment."""
     moments = await restorable_moments(store)
-    wanted = [each for each in moments if not isinstance(at, int) or each.time_ms <= at]
+    wanted = _up_to(moments, at)
     losses = [] if isinstance(at, int) else _missing(moments, reports)
     found = await _newest_whole(store, wanted, losses)
     if at is None:

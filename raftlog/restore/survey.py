@@ -30,7 +30,7 @@ from raftlog.errors import ObjectDamaged, ObjectMissing
 from raftlog.ids import INTERNAL_TOPICS, TopicId, TopicName
 from raftlog.restore.downloads import Downloads
 from raftlog.restore.metadata import NewTopic
-from raftlog.restore.moments import Basis, choose_basis, holder_notices
+from raftlog.restore.moments import OTHER_MOMENTS, Basis, choose_basis, holder_notices, restorable_moments
 from raftlog.restore.partitions import Goal, Kind, RestoredPartition, choose
 from raftlog.restore.segments import SegmentReader
 from raftlog.restore.topics import Chosen, Selection, choose_topics, untiered
@@ -173,6 +173,8 @@ class Surveyor:
             chosen.topics.update({name: untiered(topic) for name, topic in chosen.topics.items()})
         if self._selection.verifies:
             notices += await _damaged_metadata(store)
+            if len(await restorable_moments(store)) > 1:
+                notices.append(OTHER_MOMENTS)
         dynamic = state.image.configs.get(ALL_BROKERS, EMPTY)
         return Survey(
             state=state,

@@ -1,5 +1,6 @@
 """Version 1 of all objects of an archive, and of the catalog's snapshot. The samples never change: later releases must read them."""
 
+import json
 import shutil
 from pathlib import Path
 
@@ -10,7 +11,10 @@ from raftlog.core.tiering.catalog import SNAPSHOT_KEY, Catalog
 from raftlog.core.tiering.envelope import unpack
 from raftlog.local.ports import free_ports
 from raftlog.local.restore import RestoreOptions, moments_of, restore_cluster
+from raftlog.restore.moments import OTHER_MOMENTS
 from raftlog.slices import at_once
+from raftlog.text.display import iso_time
+from tests.in_process import run_here
 from tests.restored import in_kit
 
 SAMPLE = Path(__file__).with_name("archive-1")
@@ -60,3 +64,11 @@ def test_the_moments_of_a_bucket_are_restored(tmp_path: Path) -> None:
         findings = restore_cluster(RestoreOptions(archive=str(MOMENTS), directory=tmp_path, at=at, dry_run=True, verify=True)).findings
         assert {each.topic: (each.start, each.end) for each in findings.partitions} == {"orders": (start, end), "prices": (start, end)}
         assert (findings.moment_ms, findings.counts["groups"], findings.losses) == (at, 1, [])
+        assert OTHER_MOMENTS in findings.notices
+
+
+def test_a_list_ends_with_the_moment_that_the_time_chooses() -> None:
+    *older, newest_ms = moments_of(str(MOMENTS))
+    listed, _ = run_here("--json", "restore", str(MOMENTS), "--list", "--at", iso_time(newest_ms - 1))
+    assert [row["moment_ms"] for row in json.loads(listed)] == older
+    assert "no moment before" in run_here("restore", str(MOMENTS), "--list", "--at", "2001-01-01", status=2)[1]

@@ -65,7 +65,7 @@ def restore(
     deleted: Annotated[
         list[str] | None, typer.Option("--deleted", metavar="TOPIC", help="Also restore this deleted topic, by name or id. Can be repeated.")
     ] = None,
-    lists: Annotated[bool, typer.Option("--list", help="Only list the moments that can be restored.")] = False,
+    lists: Annotated[bool, typer.Option("--list", help="Only list the moments that can be restored. With --at, the last one is its choice.")] = False,
     at: Annotated[
         str | None,
         typer.Option("--at", metavar="TIME", help="Cut all partitions at the newest moment before this time, such as -2h, or at `latest`."),
@@ -74,7 +74,7 @@ def restore(
         bool, typer.Option("--download", help="Download tiered records, too. The new cluster has no archive, and this one stays as it is.")
     ] = False,
     verify: Annotated[
-        bool, typer.Option("--verify", help="Read all tiered records, and check them. Otherwise only their sizes are checked.")
+        bool, typer.Option("--verify", help="Read all tiered records of this restore, not only their sizes. Check an earlier moment with --at.")
     ] = False,
     read_only: Annotated[bool, typer.Option("--read-only", help="Rehearse: the archive stays with its cluster, and is never written to.")] = False,
     accept_loss: Annotated[bool, typer.Option("--accept-loss", help="Restore what is left if objects are missing or damaged.")] = False,
@@ -95,7 +95,7 @@ def restore(
     from raftlog.local.restore import RestoreOptions, restore_cluster
 
     if lists:
-        return show_moments(session, archive, parse_pairs(overrides, "--set"))
+        return show_moments(session, archive, parse_pairs(overrides, "--set"), parse_at(at))
     options = RestoreOptions(
         archive=archive,
         directory=directory,
@@ -157,10 +157,10 @@ def parse_at(text: str | None) -> At:
         raise InvalidArgument(f"--at: {error}") from None
 
 
-def show_moments(session: CommandSession, archive: str, settings: dict[str, str]) -> int:
+def show_moments(session: CommandSession, archive: str, settings: dict[str, str], at: At) -> int:
     from raftlog.local.restore import moments_of
 
-    times_ms = moments_of(archive, settings, on_progress=lambda progress: print_warning(progress.text))
+    times_ms = moments_of(archive, settings, at=at, on_progress=lambda progress: print_warning(progress.text))
     rows = [{"moment": iso_time(time_ms), "moment_ms": time_ms} for time_ms in times_ms]
     if session.as_json:
         print_json(rows)
