@@ -244,6 +244,7 @@ class BrokerRole:
             metadata=self.metadata,
             auto_topics=self.auto_topics,
             controller=self.channel,
+            groups=self.coordinators,
             transactions=self.transactions,
         )
         self._dynamic.subscribe(tiering.archive.reconfigure)

@@ -10,12 +10,13 @@ import pytest
 
 from raftlog.broker.tiering.report import report
 from raftlog.client.errors import InvalidArgument
+from raftlog.core.coordinators.groups.shard import GroupShard
 from raftlog.core.metadata.features import MOMENTS_FEATURE
 from raftlog.core.tiering.copies import COPIES
-from raftlog.core.tiering.moment_steps import Question, Step
+from raftlog.core.tiering.moment_steps import Answer, Question, Step
 from raftlog.core.tiering.moments import MOMENTS, MomentId
 from raftlog.core.tiering.state import DELETED
-from raftlog.errors import ErrorCode
+from raftlog.errors import CoordinatorNotAvailable, ErrorCode
 from raftlog.ids import GROUP_METADATA_TOPIC, TopicPartition
 from raftlog.protocol.acls import Operation
 from raftlog.protocol.archive_questions import NOW
@@ -27,14 +28,16 @@ from raftlog.server.broker_role import BrokerRole
 from raftlog.slices import at_once
 from raftlog.storage.archived_moments import give_up_moments, list_moments
 from raftlog.testing.simulation.memory_store import StoreFault
+from tests.simulation.cluster.groups import coordinator_of
 from tests.simulation.cluster.planting import around
 from tests.simulation.cluster.tiering.programs import COMPACTED, COPIED, TIERED, Program
 from tests.simulation.cluster.tiering.restored import restore
-from tests.simulation.cluster.tiering.scenes import BROKER_CONFIGS, TOPIC_CONFIGS, Scene, on_stage
+from tests.simulation.cluster.tiering.scenes import BROKER_CONFIGS, TOPIC, TOPIC_CONFIGS, Scene, on_stage
 from tests.simulation.test_archived_copies import INTERVAL_S
 from tests.simulation.test_restore_plans import planned
 
 HOUR_MS = 3_600_000
+UNTIERED = {"remote_storage_enable": "false", "local_retention_bytes": -2}
 KINDS = pytest.mark.parametrize("configs", [TIERED, COPIED], ids=["tiered", "copied"])
 
 
@@ -400,3 +403,59 @@ def _some_of_each_kind(objects: dict[str, bytes]) -> list[str]:
     chosen = {keys[-1] for keys in kinds.values()}
     chosen |= {key for (folder, _), keys in kinds.items() if "tiered-" in folder or "table-" in folder for key in keys[:2]}
     return sorted(chosen)
+
+
+async def with_offset(scene: Scene) -> Program:
+    program = Program(scene)
+    await scene.create(**UNTIERED)
+    await scene.write(2)
+    await program.commit("stage", TOPIC, 2)
+    await asyncio.sleep(2 * INTERVAL_S)
+    return program
+
+
+async def recreate(program: Program, leader: int) -> None:
+    await program.delete(TOPIC)
+    await program.scene.create(leader, **UNTIERED)
+    await program.scene.write(3)
+
+
+async def check_no_input_is_skipped(scene: Scene) -> None:
+    """Restore each moment. None may have the new topic with the offset of the former one."""
+    await asyncio.sleep(2 * INTERVAL_S)
+    offsets = []
+    for moment_id in await list_moments(scene.tiering(1).archive.store):
+        restored, _ = await restore(scene.store, Selection(at=moment_id.time_ms))
+        if TOPIC in restored.cluster.newest.topics and len(await numbers_in(restored, TOPIC)) == 3:
+            offsets.append(await Program(restored).committed("stage", TOPIC))
+    assert set(offsets) == {-1}
+
+
+@on_stage(archive_history_ms=HOUR_MS)
+async def test_a_moment_with_a_recreated_topic_waits_until_the_former_offsets_are_removed(scene: Scene) -> None:
+    program = await with_offset(scene)
+    with mock.patch.object(GroupShard, "expire", side_effect=CoordinatorNotAvailable("it lags")):
+        await recreate(program, 1)
+        await asyncio.sleep(2 * INTERVAL_S)
+    await check_no_input_is_skipped(scene)
+
+
+@on_stage(2, archive_history_ms=HOUR_MS)
+async def test_a_moment_is_given_up_if_a_topic_is_recreated_after_the_groups_were_cut(scene: Scene) -> None:
+    program = await with_offset(scene)
+    coordinator = scene.cluster.node_at(await coordinator_of(program, "stage"))
+    (other,) = set(scene.cluster.node_ids) - {coordinator}
+    cuts = scene.tiering(other).cuts
+    answer, recreated = cuts.answer, asyncio.Event()
+
+    async def answer_late(question: Question) -> Answer:
+        if question.step is Step.REFERENCES and not recreated.is_set():
+            await asyncio.sleep(0.05)  # The coordinator answers first.
+            await recreate(program, other)
+            recreated.set()
+        return await answer(question)
+
+    with mock.patch.object(cuts, "answer", answer_late):
+        await scene.write(2)
+        await recreated.wait()
+    await check_no_input_is_skipped(scene)

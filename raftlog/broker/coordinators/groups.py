@@ -22,6 +22,7 @@ from raftlog.core.coordinators.regexes import compile_regex
 from raftlog.core.coordinators.tenants import GROUPS
 from raftlog.environment import Environment
 from raftlog.errors import InvalidRegularExpression
+from raftlog.ids import TopicName
 
 TOPICS_PER_STEP: Final = 500  # Names matched in one turn of the event loop.
 STEP_MS_MAX: Final = 3  # A turn ends earlier if the expression is slow.
@@ -29,6 +30,12 @@ STEP_MS_MAX: Final = 3  # A turn ends earlier if the expression is slow.
 GroupCoordinators: TypeAlias = CoordinatorRuntime[GroupShard]
 
 logger = logging.getLogger(__name__)
+
+
+def topics_with_stale_offsets(groups: GroupCoordinators) -> set[TopicName]:
+    """Return the deleted topics on which this broker's groups may still have offsets."""
+    names = {name for delta in groups.unapplied_deltas() for name in delta.deleted_topics.values()}
+    return names.union(*(shard.deleted_topics() for shard in groups.loaded_shards()))
 
 
 def group_coordinators(

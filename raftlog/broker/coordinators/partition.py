@@ -74,6 +74,7 @@ class CoordinatorPartition(Generic[AnyShard]):
         """`on_failure` is called when the state may not be what the log says: the partition must be loaded again."""
         self.partition = partition
         self.leader_epoch = leader_epoch
+        self.unapplied_deltas: list[MetadataDelta] = []  # The shard is still working on these.
         self._tenant = tenant
         self._do = work
         self._standby = standby
@@ -336,6 +337,8 @@ class CoordinatorPartition(Generic[AnyShard]):
     def metadata_changed(self, delta: MetadataDelta) -> None:
         if self._state is not None:
             following = self._slices.run(self._watch(self._state.shard.metadata_changed(delta, self._context(None))))
+            self.unapplied_deltas.append(delta)
+            following.add_done_callback(lambda _: self.unapplied_deltas.remove(delta))
             following.add_done_callback(self._followed)
 
     def _followed(self, following: asyncio.Future[None]) -> None:

@@ -261,6 +261,10 @@ class CoordinatorRuntime(Generic[AnyShard]):
         """Return the state of each partition that can take requests."""
         return {number: partition.shard for number, partition in self._partitions.items() if partition.is_loaded}
 
+    def unapplied_deltas(self) -> list[MetadataDelta]:
+        """Return the changes of the metadata on which a shard is still working."""
+        return [delta for partition in self._partitions.values() for delta in partition.unapplied_deltas]
+
     def backlogs(self) -> list[int | None]:
         """Return `Standby.backlog_count` for each partition of which this broker has a replica."""
         topic = self._metadata.image.topics.get(self.tenant.topic)

@@ -13,6 +13,7 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from raftlog.background import BackgroundTasks
+from raftlog.broker.coordinators.groups import GroupCoordinators, topics_with_stale_offsets
 from raftlog.broker.coordinators.transactions import TransactionCoordinators
 from raftlog.broker.replication.replicas import ReplicaManager
 from raftlog.broker.tiering.archive import PARTITIONS_PER_SLICE, Archive
@@ -20,10 +21,11 @@ from raftlog.broker.tiering.copies import Copies
 from raftlog.broker.tiering.copy import Copy
 from raftlog.broker.tiering.led import Mode, Recorded
 from raftlog.broker.tiering.tier import Tier
+from raftlog.core.metadata.image import MetadataImage
 from raftlog.core.tiering.moment_steps import Answer, Question, Step
 from raftlog.core.tiering.moments import Cut, MomentId
 from raftlog.errors import StoreError
-from raftlog.ids import GROUP_METADATA_TOPIC, SHARE_STATE_TOPIC, LeaderEpoch, Offset, TopicPartition
+from raftlog.ids import GROUP_METADATA_TOPIC, SHARE_STATE_TOPIC, LeaderEpoch, Offset, TopicName, TopicPartition
 
 OF_GROUPS: Final = (GROUP_METADATA_TOPIC, SHARE_STATE_TOPIC)
 MARKERS_MS_MAX: Final = 1000  # The wait for the markers of transactions that have committed.
@@ -41,6 +43,13 @@ class Obstacle(Exception):
 class _End(NamedTuple):
     offset: Offset
     epochs: tuple[tuple[LeaderEpoch, Offset], ...]
+
+
+class _GroupTopics(NamedTuple):
+    """The topics that the groups' offsets meant when their logs were cut."""
+
+    image: MetadataImage
+    deleted: set[TopicName]  # Their offsets were not removed yet.
 
 
 @dataclass(slots=True, kw_only=True)
@@ -64,6 +73,7 @@ class _Recording:
     committed_count: int = 0  # Of transactions, when the pause took effect.
     open: dict[TopicPartition, _Open] = field(default_factory=dict)
     done: dict[Copy, Cut] = field(default_factory=dict)
+    group_topics: _GroupTopics | None = None  # Until they are compared with the moment's.
     obstacle: str = ""
 
 
@@ -75,6 +85,7 @@ class Cuts:
         archive: Archive,
         replicas: ReplicaManager,
         copies: Copies,
+        groups: GroupCoordinators,
         transactions: TransactionCoordinators,
         upload: Callable[[Tier], None],
     ) -> None:
@@ -82,6 +93,7 @@ class Cuts:
         self._archive = archive
         self._replicas = replicas
         self._copies = copies
+        self._groups = groups
         self._transactions = transactions
         self._upload = upload
         self._recording: _Recording | None = None
@@ -100,15 +112,18 @@ class Cuts:
             if recording.obstacle:
                 raise Obstacle(recording.obstacle)
             recording.asked_ms = self._archive.clock.monotonic_ms()
-            return await self._take(question.step, recording)
+            return await self._take(question, recording)
         except Obstacle as obstacle:
             return Answer(obstacle=str(obstacle))
 
-    async def _take(self, step: Step, recording: _Recording) -> Answer:
+    async def _take(self, question: Question, recording: _Recording) -> Answer:
+        step = question.step
         if step is Step.PAUSE:
             await self._await_markers(recording)
         elif step is Step.REFERENCES:
             await self._note_starts(recording)
+            if self._groups.loaded():
+                recording.group_topics = _GroupTopics(self._replicas.image, topics_with_stale_offsets(self._groups))
             await self._note_ends(recording, lambda copy: copy.led.name.topic in OF_GROUPS)
         elif step is Step.RECORDS:
             await self._note_ends(recording, lambda copy: not copy.led.has_schemas)
@@ -117,11 +132,21 @@ class Cuts:
             self._resume(recording)
         elif step is Step.CANCEL:
             self._give_up(recording, "the keeper has given it up")
-        elif recording.open:
-            return Answer(holder=_waiting_text(next(iter(recording.open.values()))))
         else:
-            return Answer(cuts=list(recording.done.values()))
+            return await self._collect(recording, question.metadata_offset)
         return Answer(metadata_offset=self._replicas.image.offset)
+
+    async def _collect(self, recording: _Recording, metadata_offset: Offset) -> Answer:
+        if recording.group_topics is not None:
+            image = self._replicas.image
+            if image.offset < metadata_offset:
+                return Answer(holder=f"the metadata of broker {self._archive.settings.node_id} is out of date")
+            await _refuse_recreated(recording.group_topics, image)
+            recording.group_topics = None
+            _require_alive(recording)
+        if recording.open:
+            return Answer(holder=_waiting_text(next(iter(recording.open.values()))))
+        return Answer(cuts=list(recording.done.values()))
 
     async def _led(self) -> AsyncIterator[Copy]:
         for number, partition in enumerate(list(self._replicas.hosted()), 1):
@@ -313,6 +338,20 @@ class Cuts:
 def _require_alive(recording: _Recording) -> None:
     if recording.obstacle:
         raise Obstacle(recording.obstacle)
+
+
+async def _refuse_recreated(former: _GroupTopics, image: MetadataImage) -> None:
+    """Raise Obstacle if a group's offset may be of a former topic with the same name. The group would skip input."""
+    deleted = set(former.deleted)
+    if former.image.topic_names is not image.topic_names:
+        for number, (topic_id, name) in enumerate(former.image.topic_names.items(), 1):
+            if topic_id not in image.topic_names:
+                deleted.add(name)
+            if number % PARTITIONS_PER_SLICE == 0:
+                await asyncio.sleep(0)
+    for name in sorted(deleted):
+        if name in image.topics:
+            raise Obstacle(f"{name} was created again, and groups may still have offsets on the former topic")
 
 
 def _end_of(cut: _Open) -> _End:

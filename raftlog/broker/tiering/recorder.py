@@ -222,7 +222,7 @@ class Recorder:
         begun_ms = archive.clock.monotonic_ms()
         try:
             image = await self._cut(moment_id)
-            cuts = await self._collect(moment_id)
+            cuts = await self._collect(moment_id, image)
         except Obstacle:
             with suppress(Obstacle):
                 await self._ask_all(Question(Step.CANCEL, moment_id))
@@ -246,9 +246,10 @@ class Recorder:
         await self._ask_all(Question(Step.RESUME, moment_id))
         return image
 
-    async def _collect(self, moment_id: MomentId) -> list[Cut]:
+    async def _collect(self, moment_id: MomentId, image: MetadataImage) -> list[Cut]:
         """Wait until the archive has the records of all cuts."""
         archive = self._archive
+        question = Question(Step.COLLECT, moment_id, metadata_offset=image.offset)
         cuts: list[Cut] = []
         pause_ms: float = COLLECT_MS_MIN
         waiting = self._broker_ids()
@@ -257,7 +258,7 @@ class Recorder:
             pause_ms = min(pause_ms * 1.25, archive.look_ms)
             if not self._is_active():
                 raise Obstacle("another broker has become the keeper")
-            answers = dict(zip(waiting, await self._ask_all(Question(Step.COLLECT, moment_id), waiting), strict=True))
+            answers = dict(zip(waiting, await self._ask_all(question, waiting), strict=True))
             cuts += (cut for answer in answers.values() for cut in answer.cuts)
             waiting = [node_id for node_id, answer in answers.items() if answer.holder]
             if waiting and pause_ms == archive.look_ms:

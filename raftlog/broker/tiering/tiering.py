@@ -17,6 +17,7 @@ from raftlog.broker.cluster.auto_topics import AutoTopics
 from raftlog.broker.cluster.broker_channels import BrokerChannels
 from raftlog.broker.cluster.controller_channel import ControllerRequests
 from raftlog.broker.cluster.metadata import MetadataFollower
+from raftlog.broker.coordinators.groups import GroupCoordinators
 from raftlog.broker.coordinators.transactions import TransactionCoordinators
 from raftlog.broker.replication.partition import Partition
 from raftlog.broker.replication.reads import EARLIEST_LOCAL_TIMESTAMP_MS
@@ -80,6 +81,7 @@ class Tiering:
         metadata: MetadataFollower,
         auto_topics: AutoTopics,
         controller: ControllerRequests,
+        groups: GroupCoordinators,
         transactions: TransactionCoordinators,
     ) -> None:
         """Raises ConfigError if the store can't be opened with these settings."""
@@ -109,7 +111,7 @@ class Tiering:
         self.removals = Removals(self.archive, replicas, self.copies, controller)
         self.merges = Merges(self.archive, self.files, self.removals)
         self.keeper = Keeper(self.archive, self.removals, metadata, controller)
-        self.cuts = Cuts(self.archive, replicas, self.copies, transactions, self._upload_if_due)
+        self.cuts = Cuts(self.archive, replicas, self.copies, groups, transactions, self._upload_if_due)
         self.recorder = Recorder(self.archive, self.keeper, self.cuts, metadata, self.channels)
         self._replicas = replicas
         self._metadata = metadata

@@ -38,6 +38,7 @@ class Question(Struct, frozen=True, omit_defaults=True):
     moment: MomentId | None = None  # The one that is being recorded. With LOOK: the newest one.
     oldest: MomentId | None = None  # Only with LOOK.
     look_number: int = 0  # Only with OUTCOME: the answer to the request.
+    metadata_offset: Offset = 0  # Only with COLLECT: that of the moment's metadata.
 
     def encode(self) -> str:
         return MOMENT_CONFIG_PREFIX + msgspec.json.encode(self).decode()

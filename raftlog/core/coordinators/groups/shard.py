@@ -115,6 +115,10 @@ class GroupShard:
                 self._deleted_topics[group_id] = deleted.union(self._deleted_topics.get(group_id, ()))
             yield group_id
 
+    def deleted_topics(self) -> set[TopicName]:
+        """Return the deleted topics on which groups may still have offsets."""
+        return set().union(*set(self._deleted_topics.values()))
+
     def next_deadline_ms(self, group_id: GroupId) -> int | None:
         group = self.groups.get(group_id)
         if group is None and group_id not in self.offsets:
