@@ -17,6 +17,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from raftlog.broker.repair.history import ScrubHistory
+from raftlog.broker.repair.lost_markers import LostMarkers
 from raftlog.broker.repair.other_copies import OtherCopies
 from raftlog.broker.replication.partition import Partition
 from raftlog.core.log.placeholders import Placeholder
@@ -111,10 +112,16 @@ class LogRepair:
         if not missing and replay_offset is not None and replay_offset < offsets.stop:
             self._unreplayed.append(offsets)  # Its index of aborted transactions may be wrong.
         else:
-            log.damage.replace(offsets, (_missing_range(each, reason) for each in missing))
+            log.damage.replace(offsets, [self._missing_range(each, found) for each in missing])
         log.damage.keep_within(range(log.log_start_offset, log.log_end_offset))
         if reason and not missing:
             self._report("repaired", segment.base_offset, offsets, reason)
+
+    def _missing_range(self, offsets: range, found: Inspection) -> DamagedRange:
+        """An inspection ends at the first damage, so its problem does not explain other ranges."""
+        is_other = found.problem_offset is not None and found.problem_offset not in offsets
+        reason = None if is_other else self.log.damage.confirmed_reason(offsets)
+        return DamagedRange(start_offset=offsets.start, end_offset=offsets.stop, reason=reason or MISSING_REASON, is_confirmed=True)
 
     async def _has_copy(self, missing: list[range]) -> bool:
         if self._needs_whole_copy:
@@ -200,6 +207,7 @@ class LogRepair:
         given_up = log.damage.ranges
         if not all(_is_among(damaged, sought) for damaged in given_up):
             raise RepairPostponed("more damage was found, and another replica may have those records")
+        markers = LostMarkers(log)
         for segment in log.segments.from_offset(0):
             offsets = log.offsets_of(segment)
             if not any(found.overlaps(offsets) for found in given_up):
@@ -208,7 +216,7 @@ class LogRepair:
             if found is None:
                 raise RepairPostponed("the log has changed")
             if found.problem is not None or found.missing:
-                how = Replacement(copies=_no_copies, unfound=Placeholder.LOST, keeps_original=found.problem is not None)
+                how = Replacement(copies=markers.pieces, unfound=Placeholder.LOST, keeps_original=found.problem is not None)
                 await self.segments.close_segment(segment)
                 await self.segments.replace(segment, how)
             self._unreplayed.append(offsets)
@@ -247,10 +255,6 @@ class LogRepair:
 
 def _is_among(found: DamagedRange, others: tuple[DamagedRange, ...]) -> bool:
     return any(each.start_offset <= found.start_offset and found.end_offset <= each.end_offset for each in others)
-
-
-def _missing_range(offsets: range, reason: str | None) -> DamagedRange:
-    return DamagedRange(start_offset=offsets.start, end_offset=offsets.stop, reason=reason or MISSING_REASON, is_confirmed=True)
 
 
 async def _no_copies(offsets: range) -> AsyncIterator[Piece]:
