@@ -7,6 +7,7 @@ migration.py   examines a node for the other system     unpacking.py   unpacks b
 full_disk.py         deletes the oldest segments of a stopped node
 metadata_damage.py   checks the metadata log and the identity files for the doctor
 lost_topics.py       finds the topics that a damaged metadata log has lost, for recovery.py
+stored_catalog.py    reads which segments the archive has, for recovery.py and tiered_gaps.py
 partition_damage.py  finds damaged segments, indexes and checkpoints for the doctor
 plugin_settings.py   translates the settings of the archive for migration.py
 tiered_gaps.py       finds the records that Kafka would delete without uploading them, for migration.py

@@ -5,12 +5,14 @@ from __future__ import annotations
 import contextlib
 import re
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
 
+from raftlog.core.controller import tiering
 from raftlog.core.log.checkpoint_text import parse_checkpoint
 from raftlog.core.metadata import records as r
 from raftlog.core.metadata.image import MetadataImage
+from raftlog.datadir.stored_catalog import stored_catalog
 from raftlog.environment import Files
 from raftlog.errors import StorageError
 from raftlog.ids import (
@@ -47,6 +49,7 @@ class Rebuilt(NamedTuple):
     image: MetadataImage
     topics: list[TopicName]  # They were lost, or some of their partitions.
     unlimited: list[TopicName]  # Their settings may be lost, so they keep all records.
+    tiered: list[TopicName]  # They have remote segments, and the log had them as not tiered.
 
 
 def stored_replicas(files: Files, directories: Iterable[str], node_id: NodeId) -> Iterator[StoredReplica]:
@@ -64,6 +67,12 @@ def stored_replicas(files: Files, directories: Iterable[str], node_id: NodeId) -
                 yield StoredReplica(name, topic_id, node_id, _last_epoch(files, path))
 
 
+def with_remote_segments(files: Files, directories: Sequence[str]) -> set[TopicId]:
+    """Return the topics that have segments in the archive, by a node's files. Raises StorageError."""
+    partitions = stored_catalog(files, directories).partitions
+    return {name.topic_id for name, remote in partitions.items() if remote.finished}
+
+
 def _last_epoch(files: Files, path: str) -> LeaderEpoch:
     with contextlib.suppress(StorageError, ValueError):
         epochs = checkpoints.read(files, f"{path}/{checkpoints.LEADER_EPOCHS}", parse_checkpoint)
@@ -77,8 +86,12 @@ def rebuild_topics(
     *,
     seen: Collection[NodeId],
     has_lost_snapshot: bool,
+    archived: Collection[TopicId],
 ) -> Rebuilt:
-    """Add the topics and partitions that only the disks have. `seen` are the nodes whose disks were read."""
+    """Add the topics and partitions that only the disks have. `seen` are the nodes whose disks were read.
+
+    `archived` are the topics that have remote segments.
+    """
     by_topic: dict[TopicId, list[StoredReplica]] = defaultdict(list)
     for replica in replicas:
         if replica.topic_id not in image.deletions:
@@ -105,7 +118,29 @@ def rebuild_topics(
     configs = list(_protecting(image, without_policy=image.topics.keys() if has_lost_snapshot else created))
     unlimited = {record.resource_name for record in configs} - set(_COMPACTED)
     image = with_records(image, [*configs, *_without_orphans(image)])
-    return Rebuilt(image, sorted(rebuilt), sorted(unlimited))
+    tiered = [name for name in sorted(image.topics) if _has_lost_tiering(image, name, archived)]
+    image = with_records(image, list(map(_tiering_on, tiered)))
+    return Rebuilt(image, sorted(rebuilt), sorted(unlimited), tiered)
+
+
+def _has_lost_tiering(image: MetadataImage, name: TopicName, archived: Collection[TopicId]) -> bool:
+    """Without tiering, the topic would begin at its first local record.
+
+    A setting that switches tiering off proves nothing: a lost change may have followed it.
+    """
+    configs = image.topic_configs(name)
+    is_tiered = configs.get(tiering.ENABLE, "").strip().lower() == "true"
+    is_compacted = "compact" in configs.get("cleanup.policy", "")
+    return image.topics[name].topic_id in archived and not is_tiered and not is_compacted
+
+
+def _tiering_on(name: TopicName) -> r.ConfigRecord:
+    return r.ConfigRecord(
+        resource_type=r.RESOURCE_TOPIC,
+        resource_name=name,
+        name=tiering.ENABLE,
+        value="true",
+    )
 
 
 def _lost_partitions(found: list[StoredReplica], known: Collection[int], elsewhere: list[NodeId]) -> Iterator[r.PartitionRecord]:

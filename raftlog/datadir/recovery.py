@@ -15,10 +15,10 @@ from msgspec.structs import replace
 
 from raftlog.config.node import Settings
 from raftlog.core.metadata.image import MetadataImage
-from raftlog.datadir.lost_topics import StoredReplica, rebuild_topics, stored_replicas
+from raftlog.datadir.lost_topics import StoredReplica, rebuild_topics, stored_replicas, with_remote_segments
 from raftlog.environment import Files, Network
 from raftlog.errors import StorageError, WrongDirectory
-from raftlog.ids import METADATA_TOPIC, NO_NODE, NodeId, Offset
+from raftlog.ids import METADATA_TOPIC, NO_NODE, NodeId, Offset, TopicId
 from raftlog.network.listener import OsNetwork
 from raftlog.network.peer_login import PeerLogin
 from raftlog.network.peers import PeerConnection
@@ -78,6 +78,7 @@ class Plan(NamedTuple):
     newer_partitions: Sequence[str] = ()  # They have had a leader that is not in the metadata log.
     rebuilt_topics: Sequence[str] = ()  # A damaged log has lost them, or partitions of them. The disks have them.
     unlimited_topics: Sequence[str] = ()  # Their settings may be lost, so they keep all records.
+    tiered_topics: Sequence[str] = ()  # They have remote segments, so their tiering is switched on again.
 
     @property
     def lost(self) -> list[NodeId]:
@@ -127,9 +128,9 @@ async def plan_recovery(nodes: Sequence[StoredNode], network: Network | None = N
     plan = Plan(found, node=node, log=log, voters=voters)
     if log.gaps:
         seen = {each.settings.node_id for each in nodes}
-        rebuilt = rebuild_topics(log.image, replicas, seen=seen, has_lost_snapshot=log.has_lost_snapshot)
+        rebuilt = rebuild_topics(log.image, replicas, seen=seen, has_lost_snapshot=log.has_lost_snapshot, archived=_archived_topics(nodes))
         log = replace(log, image=rebuilt.image)
-        plan = plan._replace(log=log, rebuilt_topics=rebuilt.topics, unlimited_topics=rebuilt.unlimited)
+        plan = plan._replace(log=log, rebuilt_topics=rebuilt.topics, unlimited_topics=rebuilt.unlimited, tiered_topics=rebuilt.tiered)
     unknown, newer = _traces(replicas, log.image)
     return plan._replace(unknown_topics=unknown, newer_partitions=newer)
 
@@ -176,6 +177,16 @@ def stopped(node: StoredNode) -> Iterator[None]:
             except WrongDirectory:
                 raise RecoveryRefused(f"node {node.settings.node_id} is running: stop it, and repeat the command") from None
         yield
+
+
+def _archived_topics(nodes: Sequence[StoredNode]) -> set[TopicId]:
+    """Return the topics that have remote segments. Raises StorageError."""
+    found: set[TopicId] = set()
+    for node in nodes:
+        # A broker that has given its archive up would not start with a tiered topic.
+        if node.settings.archive_url:
+            found |= with_remote_segments(node.files, node.settings.log_dirs)
+    return found
 
 
 def _cluster_id(nodes: Sequence[StoredNode]) -> str:

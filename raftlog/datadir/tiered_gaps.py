@@ -6,22 +6,18 @@ Source: Kafka's RemoteLogLeaderEpochState.
 
 from __future__ import annotations
 
-import os
 from collections import defaultdict
 from collections.abc import Sequence
-from contextlib import suppress
 from pathlib import Path
 
 from raftlog.config.node import Settings
 from raftlog.config.topic import TopicConfig
 from raftlog.core.log.epochs import EpochCache
 from raftlog.core.metadata.image import MetadataImage
-from raftlog.core.tiering.catalog import SNAPSHOT_FILE, Catalog
 from raftlog.core.tiering.segments import RemoteName
 from raftlog.datadir.stored import PartitionFiles, partitions_in
-from raftlog.errors import CorruptMessage
-from raftlog.ids import REMOTE_METADATA_TOPIC, Offset, TopicName, TopicPartition
-from raftlog.slices import at_once
+from raftlog.datadir.stored_catalog import stored_catalog
+from raftlog.ids import Offset, TopicName, TopicPartition
 from raftlog.storage import checkpoints
 from raftlog.storage.files import OsFiles
 from raftlog.text.shell import shell_command
@@ -52,7 +48,7 @@ def _gap_ends(directories: Sequence[str]) -> dict[TopicName, dict[int, Offset]]:
     """Return where Kafka would continue each partition that has earlier records on this node and in no remote segment."""
     files = OsFiles()
     logs = {directory: [log for log in partitions_in(Path(directory)) if log.segments and not log.is_stray] for directory in directories}
-    catalog = _catalog(files, directories, [log for some in logs.values() for log in some if log.topic == REMOTE_METADATA_TOPIC])
+    catalog = stored_catalog(files, directories)
     topics = {name.topic for name, remote in catalog.partitions.items() if remote.deleted_ends or remote.mark_count}
     found: dict[TopicName, dict[int, Offset]] = defaultdict(dict)
     for directory, some in logs.items():
@@ -72,20 +68,6 @@ def _gap_ends(directories: Sequence[str]) -> dict[TopicName, dict[int, Offset]]:
             if max((part.end_offset for part in parts), default=start_offset) < end_offset:
                 found[log.topic][_index(log)] = end_offset
     return found
-
-
-def _catalog(files: OsFiles, directories: Sequence[str], logs: Sequence[PartitionFiles]) -> Catalog:
-    """Return the broker's snapshot, with the later records in its replicas of `__remote_log_metadata`. After a crash the snapshot is old."""
-    snapshots = [Catalog()]
-    for path in filter(os.path.exists, (f"{directory}/{SNAPSHOT_FILE}" for directory in directories)):
-        with suppress(ValueError):
-            snapshots.append(at_once(Catalog.from_snapshot(files.read(path))))
-    catalog = max(snapshots, key=lambda each: each.record_count)
-    for log in logs:
-        for segment in log.segments:
-            with suppress(CorruptMessage):  # A crash may have left a part of a batch.
-                at_once(catalog.read(_index(log), files.read(segment.path), ignored=lambda _offset, _error: None))
-    return catalog
 
 
 def _index(log: PartitionFiles) -> int:

@@ -171,6 +171,9 @@ def _notes_of_damage(plan: Plan) -> list[str]:
     notes.append(f"{counted(len(plan.log.image.topics), 'topic')} will be in the cluster.")
     if plan.rebuilt_topics:
         notes.append(f"These topics are rebuilt from the directories of their partitions: {', '.join(plan.rebuilt_topics)}")
+    if plan.tiered_topics:
+        names = ", ".join(plan.tiered_topics)
+        notes.append(f"These topics have records in the archive, so they are tiered again: {names}")
     if plan.unlimited_topics:
         notes.append(
             "A retention may be lost. So these topics get -1, no limit, where they have no retention.ms or retention.bytes of their own: "

@@ -1,0 +1,37 @@
+"""A recovered quorum keeps the records that only the archive has. Under the virtual clock."""
+
+from __future__ import annotations
+
+import pytest
+
+from raftlog.core.metadata.image import MetadataImage
+from raftlog.datadir.recovery import StoredNode, plan_recovery, recover
+from raftlog.local.lost_quorum import notes_of
+from tests.simulation.cluster.tiering.scenes import TOPIC, Scene, on_stage
+from tests.simulation.quorum.test_damaged_metadata import zero_batch_with
+
+
+@pytest.mark.parametrize("is_tiered_later", [False, True])
+@on_stage()
+async def test_a_topic_stays_tiered_if_the_log_has_lost_that(
+    scene: Scene,
+    is_tiered_later: bool,
+) -> None:
+    cluster = scene.cluster
+    if is_tiered_later:
+        await scene.create(remote_storage_enable="false")
+        await scene.configure(remote_storage_enable="TRUE")
+    else:
+        await scene.create(remote_storage_enable="TRUE")
+    await scene.write(7)
+    await scene.until_remote()
+    node = StoredNode(cluster.nodes[1].settings, cluster.disks[1])
+    await cluster.kill(1)
+    zero_batch_with(cluster, 1, b"TRUE")
+
+    plan = await plan_recovery([node], cluster.network.view("operator"))
+    assert f"so they are tiered again: {TOPIC}" in " ".join(notes_of(plan))
+    recover(plan, now_ms=cluster.clocks[1].wall_ms())
+    cluster.newest = MetadataImage()
+    await scene.start(1)
+    assert await scene.read() == scene.written
