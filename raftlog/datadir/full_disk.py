@@ -11,12 +11,17 @@ import heapq
 import os
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import takewhile
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from raftlog.client.errors import InvalidArgument, file_error
+from raftlog.core.log.epochs import EpochCache
 from raftlog.core.metadata.image import MetadataImage
+from raftlog.core.tiering.catalog import Catalog
+from raftlog.core.tiering.segments import RemoteName
 from raftlog.datadir.stored import PartitionFiles, Segment, partitions_in, read_metadata
+from raftlog.datadir.stored_catalog import stored_catalog
 from raftlog.errors import WrongDirectory
 from raftlog.ids import BROKERS_TOPICS, METADATA_TOPIC, Offset, TopicPartition
 from raftlog.storage import checkpoints
@@ -52,11 +57,15 @@ class Deletion:
 
 
 class FreeingPlan(NamedTuple):
-    """What will be deleted. `knows_configs` is False on a broker that stores no metadata log."""
+    """What will be deleted. `knows_configs` is False on a broker that stores no metadata log.
+
+    The records of `tiered_topics` stay in the archive.
+    """
 
     deletions: list[Deletion]
     wanted_bytes: int
     knows_configs: bool
+    tiered_topics: Collection[str] = ()
 
     @property
     def size_bytes(self) -> int:
@@ -97,7 +106,8 @@ def free_space(
         images = (read_metadata(place).image for place in (directory, *metadata_directories))
         image = max(images, key=lambda image: image.offset)
         _require_expendable(directory, topics, image, default_policy)
-        plan = _plan(directory, topics, image, size_bytes)
+        catalog = stored_catalog(OsFiles(), list(map(str, (directory, *metadata_directories))))
+        plan = _plan(directory, topics, image, catalog, size_bytes)
         on_plan(plan)
         if execute and plan.deletions:
             _carry_out(directory, plan)
@@ -108,7 +118,7 @@ def free_space(
         unlock()
 
 
-def _plan(directory: Path, topics: Collection[str], image: MetadataImage, size_bytes: int | None) -> FreeingPlan:
+def _plan(directory: Path, topics: Collection[str], image: MetadataImage, catalog: Catalog, size_bytes: int | None) -> FreeingPlan:
     logs = [log for log in partitions_in(directory) if log.topic in topics and not log.is_stray]
     for topic in topics:
         if all(log.topic != topic for log in logs):
@@ -116,7 +126,14 @@ def _plan(directory: Path, topics: Collection[str], image: MetadataImage, size_b
     total_bytes, _ = space_of(directory)
     wanted_bytes = int(DEFAULT_SHARE * total_bytes) if size_bytes is None else size_bytes
     high_watermarks = _read_offsets(directory, checkpoints.HIGH_WATERMARKS)
-    candidates = [_candidates(log, image, high_watermarks.get(_name_of(log), 0)) for log in logs]
+    tiered = sorted(topic for topic in set(topics) if _is_tiered(topic, image, catalog))
+    candidates = []
+    for log in logs:
+        committed = _candidates(log, image, high_watermarks.get(_name_of(log), 0))
+        if log.topic in tiered:
+            candidates.append(_uploaded(log, list(committed), catalog))
+        else:
+            candidates.append(committed)
     deletions: dict[str, Deletion] = {}
     chosen_bytes = 0
     for log, segment, end_offset in heapq.merge(*candidates, key=lambda each: each.segment.modified_s):
@@ -128,7 +145,31 @@ def _plan(directory: Path, topics: Collection[str], image: MetadataImage, size_b
         if chosen_bytes >= wanted_bytes:
             break
     ordered = sorted(deletions.values(), key=lambda deletion: deletion.name)
-    return FreeingPlan(ordered, wanted_bytes, knows_configs=all(topic in image.topics for topic in topics))
+    knows_configs = all(topic in image.topics for topic in topics)
+    return FreeingPlan(ordered, wanted_bytes, knows_configs, tiered)
+
+
+def _is_tiered(topic: str, image: MetadataImage, catalog: Catalog) -> bool:
+    """A broker that stores no metadata log knows only which topics have remote segments."""
+    if topic in image.topics:
+        return image.topic_configs(topic).get("remote.storage.enable", "").lower() == "true"
+    return any(name.topic == topic and found.finished for name, found in catalog.partitions.items())
+
+
+def _uploaded(log: PartitionFiles, candidates: list[_Candidate], catalog: Catalog) -> Iterator[_Candidate]:
+    """Yield the first candidates that the archive has. Any other would leave a gap in the topic."""
+    if not candidates:
+        return
+    files = OsFiles()
+    id_path = f"{log.path}/{checkpoints.PARTITION_METADATA}"
+    topic_id = checkpoints.read(files, id_path, checkpoints.parse_partition_metadata)
+    epochs = checkpoints.read(files, f"{log.path}/{checkpoints.LEADER_EPOCHS}", EpochCache.from_text)
+    remote = catalog.of(RemoteName(log.topic, topic_id, _name_of(log).partition))
+    log_start = _read_offsets(Path(log.path).parent, checkpoints.LOG_STARTS).get(_name_of(log), 0)
+    start_offset = max(log_start, _base_of(candidates[0].segment))
+    parts = remote.parts_from(start_offset, epochs, end_offset=remote.end_offset_max, is_whole=True)
+    uploaded_end = max((part.end_offset for part in parts), default=start_offset)
+    yield from takewhile(lambda candidate: candidate.end_offset <= uploaded_end, candidates)
 
 
 def _require_expendable(directory: Path, topics: Collection[str], image: MetadataImage, default_policy: str) -> None:
@@ -144,8 +185,6 @@ def _require_expendable(directory: Path, topics: Collection[str], image: Metadat
         policy = configs.get("cleanup.policy", "compact" if topic in cleaned else default_policy)
         if "delete" not in policy:
             raise InvalidArgument(f"{topic} is compacted: its oldest records may be the only values of their keys")
-        if configs.get("remote.storage.enable", "").lower() == "true":
-            raise InvalidArgument(f"{topic} is tiered: deleting segments that are not uploaded yet would leave a gap in it")
 
 
 def _candidates(log: PartitionFiles, image: MetadataImage, high_watermark: Offset) -> Iterator[_Candidate]:

@@ -65,8 +65,8 @@ def free(
 ) -> int:
     """Delete the oldest records of topics from the full disk of a stopped node, so that it can start.
 
-    This can't be undone. The other replicas delete the same records when this node leads their partition again. Compacted, tiered and
-    internal topics are refused.
+    This can't be undone. The other replicas delete the same records when this node leads their partition again. Compacted and
+    internal topics are refused. A tiered topic loses only segments that were uploaded, and keeps their records in the archive.
     """
     from raftlog.local.full_disk import free_disk
 
@@ -78,11 +78,13 @@ def free(
         raise InvalidArgument("--size must be more than 0")
     plan = free_disk(directory, topics, size_bytes=size_bytes, execute=execute, on_plan=lambda plan: _show(plan, as_json=session.as_json))
     if not plan.deletions:
-        print_error(f"these topics have no segment in {directory} whose records are all known to be committed: name other topics")
+        wanted = "committed and, if tiered, uploaded" if plan.tiered_topics else "committed"
+        print_error(f"these topics have no segment in {directory} whose records are all known to be {wanted}: name other topics")
         return EXIT_FAILED
     if not session.as_json:
         freed = size_text(plan.size_bytes)
-        done = f"freed {freed}: start the node, and lower the retention of these topics"
+        retention = "local retention" if set(topics) == set(plan.tiered_topics) else "retention"
+        done = f"freed {freed}: start the node, and lower the {retention} of these topics"
         print_text(done if execute else f"nothing was changed: --execute deletes these records and frees {freed}")
     return 0
 
@@ -101,5 +103,10 @@ def _show(plan: FreeingPlan, *, as_json: bool) -> None:
         print_table(("partition", "first offset", "last offset", "written until", "size"), rows)
     if plan.size_bytes < plan.wanted_bytes:
         print_warning(f"these topics can free only {size_text(plan.size_bytes)} of {size_text(plan.wanted_bytes)}")
+    if plan.tiered_topics:
+        print_warning(
+            f"these topics are tiered: {', '.join(plan.tiered_topics)}. Their records stay in the archive, "
+            "which may then have the only copy. Check it first with `raftlog restore URL --dry-run`"
+        )
     if not plan.knows_configs:
         print_warning("this node does not store the configs of these topics: make sure that none of them is compacted or tiered")

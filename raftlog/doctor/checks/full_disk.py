@@ -16,7 +16,7 @@ def fixes_while_stopped(facts: Facts, disk: Sequence[Directory], topic: str) -> 
         return ()
     place = next((directory for directory in disk if directory.largest == topic), disk[0])
     policy = facts.topic_setting(topic, "cleanup.policy") or "delete"
-    is_refused = facts.is_tiered(topic) or "delete" not in policy
+    is_refused = "delete" not in policy
     command = shell_command("raftlog", "disk", "free", *with_options([place.path, "TOPIC" if is_refused else topic]))
     return (
         Fix(

@@ -100,6 +100,29 @@ def test_an_interrupted_run_leaves_a_log_that_opens(cluster: Cluster, monkeypatc
     assert offsets(cluster) == [2, 3, 4]
 
 
+def test_a_tiered_topic_loses_only_what_the_archive_has(tmp_path: Path) -> None:
+    archive = tmp_path / "archive"
+    archive.mkdir()
+    settings = {"archive.url": str(archive), "archive.interval.ms": 2000}
+    with Cluster(1, directory=str(tmp_path / "nodes"), settings=settings) as cluster:
+        cluster.create_topic("orders", config=CONFIG | {"remote.storage.enable": "true"})
+        directory = log_directory(cluster, 1)
+        write(cluster, 2)
+        run_here("cluster", "archive", "-b", cluster.bootstrap_servers)
+        archive.rename(tmp_path / "unmounted")
+        write(cluster, 2)
+        cluster.kill(1)
+        (tmp_path / "unmounted").rename(archive)
+
+        command = ("disk", "free", str(directory), "orders", "--size", "1GiB", "--execute")
+        assert json.loads(run_here(*command, "--json")[0])["end_offset"] == 2
+        assert "uploaded" in run_here(*command, status=1)[1]
+        cluster.restart(1)
+        arguments = ("consume", "orders", "--json", "-b", cluster.bootstrap_servers)
+        records = map(json.loads, run_here(*arguments)[0].splitlines())
+        assert [record["offset"] for record in records] == [0, 1, 2, 3]
+
+
 def test_what_is_refused(cluster: Cluster) -> None:
     cluster.create_topic("table", config={"cleanup.policy": "compact"})
     directory = log_directory(cluster, 1)
