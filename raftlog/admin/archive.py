@@ -13,7 +13,7 @@ from raftlog.protocol.archive_report import FULL, REFUSED, ArchiveReport
 
 from .checked_calls import seconds_of
 from .connected import Connected
-from .queries.archive import archive_reports, ask, order
+from .queries.archive import archive_reports, ask, ask_owner, order
 
 PAUSE_S: Final = 0.25
 REPEAT_S: Final = 5.0  # An order is repeated, because a partition may have got another leader.
@@ -94,6 +94,7 @@ class ArchiveAdmin(Connected):
             reports = self._writable_archive()
             _check_problems(reports, fatal_kinds)
             reason = self._without_leader() or _still_waiting(reports, age_ms_max=1000 * elapsed_s)
+            reason = reason or self._unconfirmed_store()
             if reason is None:
                 return
             if elapsed_s >= wait_s:
@@ -113,6 +114,15 @@ class ArchiveAdmin(Connected):
         if not found:
             raise ClientError("no broker is running")
         return found
+
+    def _unconfirmed_store(self) -> str | None:
+        """Ask the store. With nothing to upload, the brokers notice its loss only after a while."""
+        answer = ask_owner(self._brokers)
+        if answer is None:
+            return None
+        if answer.is_pending:
+            return "the store does not answer"
+        return answer.error or None
 
     def _without_leader(self) -> str | None:
         for topic in self._brokers.retry(self._brokers.metadata).topics:

@@ -58,7 +58,7 @@ def fill(cluster: Cluster) -> int:
     cluster.create_topic("orders", config={name: TIERED[name] for name in TIERED.keys() - {ENABLE}})
     write(cluster)
     log = cluster.node(1).logs.get(ORDERS)
-    cluster.wait_until(lambda: len(log.segments) == 1)
+    cluster.wait_until(lambda: log.log_start_offset == log.segments.bases[-1])
     return log.log_start_offset
 
 
@@ -118,6 +118,13 @@ def test_cluster_archive_names_an_open_transaction(cluster: Cluster) -> None:
     eventually(is_named, "the command to name the transaction")
     producer.commit_transaction(WAIT_S)
     command(cluster, "cluster archive")
+
+
+def test_cluster_archive_notices_that_the_store_is_gone(cluster: Cluster, tmp_path: Path) -> None:
+    command(cluster, "cluster archive")
+    (tmp_path / "archive").rename(tmp_path / "unmounted")
+    assert "does not exist" in command(cluster, "cluster archive --wait 1", status=1)[1]
+    (tmp_path / "unmounted").rename(tmp_path / "archive")
 
 
 def test_cluster_archive_needs_an_archive() -> None:
