@@ -84,6 +84,7 @@ def read_directory(path: Path) -> Facts:
             stored = [(place, read_metadata(place)) for place in node.directories if place.is_dir()]
             newest = max((found for _, found in stored), key=lambda found: found.image.offset, default=StoredMetadata())
             metadata.append((newest, settings))
+            facts.stored_archive_url = facts.stored_archive_url or settings.archive_url
             controllers += controller_of(node, settings, stored)
             for place, _ in stored:
                 files = partitions_in(place)
@@ -309,7 +310,7 @@ def damages_in(place: Path, files: Iterable[PartitionFiles]) -> Iterator[Damage]
         yield Damage(text, meaning, shell_command("chown", "-R", f"{owner}:{group}", names=[place]), path=str(place))
     if damaged:
         text = f"the end of {some([each.name for each in damaged], 'partition')} in {place} is damaged"
-        meaning = "The node cuts it off at its next start, and copies what is missing from the other replicas, if there are any."
+        meaning = "A start cuts off a write that a crash has torn. Other damage is repaired from an intact copy, if there is one. Keep the files."
         command = shell_command("raftlog", "log", "dump", names=[damaged[0].segments[-1].path])
         yield Damage(text, meaning, command, "shows where", str(place), is_problem=False)
     if stray:

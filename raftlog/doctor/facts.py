@@ -185,6 +185,7 @@ class Facts:
     notes: list[str] = field(default_factory=list)  # How much of a node's files was read.
     set_aside: Sequence[SetAside] | None = None
     archives: Mapping[int, ArchiveReport | None] | None = None  # By the brokers that answer. None for one without an archive.
+    stored_archive_url: str = ""  # From the files of a node.
     schema_acls: Sequence[Acl] | None = None  # Those that apply to the registry's topic. Empty if it is missing, or the cluster has no ACLs.
     address_damages: Sequence[Damage] = ()  # Faults in the addresses and certificates of nodes.
     unknown: dict[str, str] = field(default_factory=dict)  # Why a part is None.

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from raftlog.client.errors import ClientError
-from raftlog.core.tiering.last_stop import LAST_STOP_FILE, LastStop
+from raftlog.core.tiering.last_stop import LAST_STOP_FILE, REFUSED, LastStop
 
 from .node_files import config_of, log_directories, node_numbers, read_properties
 
@@ -31,8 +31,14 @@ class LastUploads:
 
     def warning(self) -> str | None:
         """Return what to tell the user, or None if the archive has everything, or if there is none."""
-        for number in self._settings:
-            if lacks := self._lacks(number):
+        lacking = {number: self._lacks(number) for number in self._settings}
+        if REFUSED in lacking.values():  # Then `raftlog cluster archive` can't work.
+            return (
+                "the archive refuses this cluster, so a restore lacks the records that it has got "
+                "since then. They are only on its disks: keep this directory"
+            )
+        for number, lacks in lacking.items():
+            if lacks:
                 return (
                     f"the archive may lack {lacks} (node {number}). They stay on the disks. "
                     "Before a restore, start the cluster, stop its clients, "

@@ -21,6 +21,7 @@ from .growth import write_nodes
 from .last_start import read_last_start
 from .node_files import (
     DATA_DIRECTORY,
+    FOLDER,
     META_PROPERTIES,
     Listener,
     config_of,
@@ -67,6 +68,8 @@ def recover_nodes(directory: Path, found: Sequence[int], *, count: int, replaced
     first = min(missing.keys() - set(replaced) or missing)
     problem = f"{missing[first]} is missing, so node {first} has lost its {'data' if first in empty else 'files'}"
     if not cluster_ids:
+        if url := _archive_url(directory, found):
+            raise _only_archive_left(directory, f"{problem}, and no other node has data", url)
         raise _nothing_left(directory, f"{problem}, and no other node has data")
     voters, controllers = _quorum(directory, found)
     lost = [
@@ -101,6 +104,21 @@ def _quorum(directory: Path, found: Sequence[int]) -> tuple[set[int], dict[int, 
 
 def _nothing_left(directory: Path, problem: str) -> ClientError:
     return ClientError(f"{problem}. Put the files back, or mount their disk. For a new, empty cluster, delete {directory} or choose another --dir")
+
+
+def _only_archive_left(directory: Path, problem: str, url: str) -> ClientError:
+    """The archive has no keys, so the directory may have their only copy."""
+    security = directory / FOLDER
+    options = ["--security", security] if security.is_dir() else []
+    restore = shell_command("raftlog", "restore", url, "--dir", "NEW", *options)
+    return ClientError(
+        f"{problem}. Put the files back, or mount their disk. If they are lost, keep {directory}, and bring the cluster back with `{restore}`"
+    )
+
+
+def _archive_url(directory: Path, found: Sequence[int]) -> str | None:
+    settings = (read_properties(config_of(directory, number)) for number in found)
+    return next(filter(None, (each.get("archive.url") for each in settings)), None)
 
 
 def _cluster_ids(places: Sequence[Path]) -> list[str | None]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import asdict
 from typing import Annotated
 
@@ -46,6 +47,8 @@ def accept_loss(
         is_wanted = bool(loss.damage) and not dry_run
         if is_wanted and not force:
             refuse_doubts(loss, force_option="--force")
+        if any(found.needs_whole_copy for found in loss.damage):
+            name_archive(brokers)
         for doubt in loss.doubts:
             print_warning(f"Warning: {doubt}.")
         if is_wanted:
@@ -57,6 +60,19 @@ def accept_loss(
     elif is_wanted:
         names = {(found.topic, found.partition) for found in loss.damage}
         print_text(f"readers now pass the lost offsets of {counted(len(names), 'partition')}")
+
+
+def name_archive(brokers: Brokers) -> None:
+    """A compacted log is repaired only from another replica, so the archive may be intact."""
+    from raftlog.admin.queries.archive import archive_reports
+
+    with suppress(ClientError):  # A broker that is down must not prevent --force.
+        for report in filter(None, archive_reports(brokers).values()):
+            print_warning(
+                f"The archive {report.url} may have these records, and a later upload replaces them. "
+                "Save them first: see 'When no copy is left' in `raftlog docs damage`."
+            )
+            return
 
 
 def show(session: CommandSession, loss: Loss) -> None:

@@ -12,7 +12,7 @@ from raftlog.broker.tiering.copies import Copies
 from raftlog.broker.tiering.cuts import OF_GROUPS
 from raftlog.broker.tiering.keeper import Keeper
 from raftlog.broker.tiering.led import Led, Mode, is_excluded
-from raftlog.core.tiering.last_stop import LAST_STOP_FILE, LastStop
+from raftlog.core.tiering.last_stop import LAST_STOP_FILE, REFUSED, LastStop
 from raftlog.environment import Files
 from raftlog.errors import StorageError
 from raftlog.ids import NO_NODE, REMOTE_METADATA_TOPIC, Offset
@@ -48,6 +48,8 @@ class Leaving:
     def _lacks(self) -> str:
         if self._archive.settings.archive_read_only:
             return ""
+        if self._archive.refused_work:
+            return REFUSED
         if not self._archive.is_claimed:
             return "any of the records: it has not confirmed this cluster's claim"
         if names := [each.name for each in self._replicas.hosted() if self._is_lacking(each)]:

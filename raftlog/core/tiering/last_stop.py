@@ -11,6 +11,7 @@ import msgspec
 
 LAST_STOP_FILE: Final = "raftlog-archive-stop"  # In the first log directory that is online.
 VERSION: Final = 1
+REFUSED: Final = "all new records: it refuses this cluster"  # A value of `lacks`.
 
 
 class LastStop(msgspec.Struct, frozen=True, kw_only=True):

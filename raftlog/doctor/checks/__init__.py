@@ -10,6 +10,7 @@ from ..certificates import check_certificates
 from ..facts import Facts
 from ..findings import Finding, Fix, Level
 from . import archive, aside, clients, clocks, disks, health, leaderless, machines, nodes, replicas, schemas, settings
+from .archive_first import with_archive_first
 from .damage import check_damage, check_scrubs
 
 
@@ -74,7 +75,7 @@ def examine(facts: Facts, *, ignored: Collection[str] = ()) -> list[Finding]:
     """Return all findings. Problems come before warnings, and causes before their effects."""
     is_led = facts.quorum is None or facts.quorum.leader >= 0
     found = [
-        replace(finding, check=name)
+        replace(with_archive_first(facts, finding), check=name)
         for name, check in CHECKS.items()
         if name not in ignored and (is_led or not check.needs_controller) and all(getattr(facts, need) is not None for need in check.needs)
         for finding in check.find(facts)

@@ -53,6 +53,16 @@ def test_damage_is_a_problem_if_readers_wait_for_the_operator(report: ScrubRepor
     assert report.damage[0].obstacle in finding.meaning
 
 
+def test_the_archive_is_named_before_records_are_given_up() -> None:
+    facts = facts_with(damaged(has_no_copy=True))
+    facts.stored_archive_url = "s3://bucket/shop"
+    (finding,) = examine(facts)
+    assert [fix.command for fix in finding.fixes] == [
+        "raftlog restore s3://bucket/shop --dry-run",
+        "raftlog topics accept-loss orders:0",
+    ]
+
+
 def test_a_follower_is_not_blamed_for_the_damage_of_its_leader() -> None:
     (finding,) = examine(facts_with(damaged(has_no_copy=True), isr=(1,)))
     assert "keep broker 2 from catching up" in finding.meaning

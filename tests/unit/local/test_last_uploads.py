@@ -8,8 +8,11 @@ from unittest import mock
 
 import pytest
 
-from raftlog.core.tiering.last_stop import LAST_STOP_FILE, LastStop
+from raftlog.client.errors import ClientError
+from raftlog.core.tiering.last_stop import LAST_STOP_FILE, REFUSED, LastStop
+from raftlog.local.last_uploads import LastUploads
 from raftlog.local.node_files import config_of
+from raftlog.local.vanished import recover_nodes
 from tests.in_process import run_here
 from tests.json_fields import check_fields
 
@@ -54,6 +57,25 @@ def test_down_warns_of_what_the_archive_may_lack(tmp_path: Path, settings: str, 
     found = json.loads(down("--json")[0])
     check_fields("down", found if warns else found | {"warning": ""})
     assert ("warning" in found) == warns
+
+
+def test_a_refused_cluster_is_not_told_to_archive(tmp_path: Path) -> None:
+    config = config_of(tmp_path, 1)
+    config.parent.mkdir()
+    config.write_text(f"log.dirs={tmp_path.as_posix()}\n{ARCHIVE}")
+    uploads = LastUploads(tmp_path)
+    (tmp_path / LAST_STOP_FILE).write_bytes(LastStop(stopped_ms=1, lacks=REFUSED).encode())
+    warning = uploads.warning() or ""
+    assert "keep this directory" in warning and "cluster archive" not in warning
+
+
+def test_up_names_the_restore_if_only_the_archive_is_left(tmp_path: Path) -> None:
+    config = config_of(tmp_path, 1)
+    config.parent.mkdir()
+    config.write_text(f"log.dirs={tmp_path.as_posix()}/gone\n{ARCHIVE}")
+    with pytest.raises(ClientError, match="raftlog restore /a --dir NEW") as raised:
+        recover_nodes(tmp_path, [1], count=1, replaced=(), protection=None)
+    assert "delete" not in str(raised.value)
 
 
 def test_the_first_version_of_the_file_is_read() -> None:
