@@ -109,7 +109,7 @@ def _nothing_left(directory: Path, problem: str) -> ClientError:
 def _only_archive_left(directory: Path, problem: str, url: str) -> ClientError:
     """The archive has no keys, so the directory may have their only copy."""
     security = directory / FOLDER
-    options = ["--security", security] if security.is_dir() else []
+    options = ["--security", str(security)] if security.is_dir() else []
     restore = shell_command("raftlog", "restore", url, "--dir", "NEW", *options)
     return ClientError(
         f"{problem}. Put the files back, or mount their disk. If they are lost, keep {directory}, and bring the cluster back with `{restore}`"
