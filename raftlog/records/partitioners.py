@@ -28,6 +28,11 @@ def choose_partitioner(given: str | None, properties: Mapping[str, str]) -> str:
     return BY_CLIENT.get(name, name)
 
 
+def named_partitioner(given: str | None, properties: Mapping[str, str]) -> str | None:
+    """Return the partitioner that the user has named, or None if the default applies."""
+    return properties.get(PROPERTY) if given is None else given
+
+
 def librdkafka_partition(key: bytes, partition_count: int) -> int:
     return zlib.crc32(key) % partition_count
 
@@ -44,3 +49,11 @@ def java_partition(key: bytes, partition_count: int) -> int:
         code = (code ^ int.from_bytes(rest, "little")) * MURMUR_FACTOR & WORD
     code = (code ^ code >> 13) * MURMUR_FACTOR & WORD
     return int((code ^ code >> 15) & WORD >> 1) % partition_count
+
+
+def partition_of(key: bytes, partition_count: int, partitioner: str) -> int | None:
+    """Return the partition of a key, or None if the partitioner hashes neither as Java nor as librdkafka's default."""
+    name = BY_CLIENT.get(partitioner, partitioner)
+    if name.startswith("murmur2"):
+        return java_partition(key, partition_count)
+    return librdkafka_partition(key, partition_count) if name.startswith("consistent") else None

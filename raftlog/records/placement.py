@@ -12,7 +12,7 @@ from raftlog.client.session import Session
 from raftlog.text.display import counted
 
 from .copies import with_partitions
-from .partitioners import java_partition, librdkafka_partition
+from .partitioners import java_partition, librdkafka_partition, partition_of
 from .text import ANY_PARTITION, Record
 
 if TYPE_CHECKING:
@@ -31,6 +31,7 @@ class Placement:
     is_topic_new: bool
     warn: Callable[[str], None]
     note: Callable[[str], None] = lambda text: None
+    partitioner: str | None = None  # The user has named it, and is told if the partitions of the rows override it.
 
     def __iter__(self) -> Iterator[Record]:
         return iter(self.records)
@@ -38,10 +39,27 @@ class Placement:
     def placed(self, records: Iterable[Record], session: Session, producer: Producer, topic: str) -> Iterator[Record]:
         """Return the records with partitions that the topic has. Raises ClientError, and so does the iterator."""
         if self.is_topic_new:
+            records = self._compared(iter(records), topic, None)
             return with_partitions(session, producer, topic, records, note=self.note, is_table=True)
         with Brokers(session) as brokers:
             (described,) = brokers.retry(lambda: brokers.metadata([topic])).topics
-        return within(iter(records), topic, len(described.partitions), self.warn)
+        partition_count = len(described.partitions)
+        return self._compared(within(iter(records), topic, partition_count, self.warn), topic, partition_count)
+
+    def _compared(self, records: Iterator[Record], topic: str, partition_count: int | None) -> Iterator[Record]:
+        """Yield the records, and warn if the named partitioner would choose other partitions. A new topic has no count yet."""
+        if self.partitioner is not None:
+            ahead = _first_of(records)
+            placed = [record for record in ahead if record.partition != ANY_PARTITION]
+            count = partition_count or 1 + max((record.partition for record in placed), default=0)
+            places = {record.key: record.partition for record in placed if record.key}
+            if any(partition_of(key, count, self.partitioner) != partition for key, partition in places.items()):
+                self.warn(
+                    f"{topic}: the partitioner {self.partitioner} has no effect on rows that have a _partition; "
+                    "drop that column to let it choose their partitions"
+                )
+            yield from ahead
+        yield from records
 
 
 def within(records: Iterator[Record], topic: str, partition_count: int, warn: Callable[[str], None]) -> Iterator[Record]:

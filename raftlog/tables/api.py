@@ -19,7 +19,7 @@ from raftlog.client.session import BOOTSTRAP_DEFAULT, TIMEOUT_S_DEFAULT
 from raftlog.extras import require
 from raftlog.records.admin import Produced, as_client_errors
 from raftlog.records.ignored_properties import warn_for_reader
-from raftlog.records.partitioners import choose_partitioner
+from raftlog.records.partitioners import choose_partitioner, named_partitioner
 from raftlog.records.placement import Placement
 from raftlog.records.reader import Events
 from raftlog.records.registry_access import LOCAL
@@ -143,6 +143,7 @@ def write(
 
         rows = Rows(stack.enter_context(stream_of(frame)), key_columns)
         exists = _check_topic(client, one_name(topic, "topic"), may_be_missing=create)  # No schema is registered for a wrong name.
+        named = named_partitioner(partitioner, client.session().properties)
         partitioner = choose_partitioner(partitioner, client.session().properties)
         records: Iterable[Any] = _records_of(rows, client, topic, schema, registry)
         is_topic_new = False
@@ -150,7 +151,7 @@ def write(
             records = chain(list(islice(records, 1)), records)  # Create no topic for a table that is not valid.
             is_topic_new = client.create_topic(topic)
         if rows.has_partitions:
-            records = Placement(records, is_topic_new, rows.warn)
+            records = Placement(records, is_topic_new, rows.warn, partitioner=named)
         return client.produce(topic, records, compression=compression, partitioner=partitioner, transactional_id=transactional_id)
 
 

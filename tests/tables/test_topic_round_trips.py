@@ -101,6 +101,17 @@ def test_a_copy_keeps_the_partitions_that_it_can(levels: str, topic_with: TopicW
     assert places_in(admin, rekeyed) == {(b"1", librdkafka_partition(b"1", 3))}
 
 
+def test_a_partitioner_that_the_rows_override_gets_a_warning(levels: str, topic_with: TopicWith, admin: Admin, tmp_path: Path) -> None:
+    rows = read(levels)
+    write(topic_with(partitions=3), rows, partitioner="java")  # It agrees with the rows.
+    for topic in (topic_with(partitions=3), f"{levels}-made"):
+        with pytest.warns(RuntimeWarning, match="the partitioner librdkafka has no effect .* drop that column"):
+            write(topic, rows, partitioner="librdkafka", create=True)
+        assert places_in(admin, topic) == java_places(3)
+    run("consume", levels, "--output", file := tmp_path / "a.parquet")
+    assert "fnv1a has no effect" in run_here("produce", levels, "--file", str(file), "--partitioner", "fnv1a")[1]
+
+
 @pytest.mark.parametrize("value", ["{}", None])
 def test_latest_warns_of_a_key_in_two_partitions(value: str | None, topic_with: TopicWith) -> None:
     others = [Record("{}", key="gone", partition=1), Record(None, key="gone", partition=1), Record(None, key="never", partition=0)]

@@ -18,7 +18,7 @@ from raftlog.client.errors import InvalidArgument
 from raftlog.records.copies import with_partitions
 from raftlog.records.delivery_problems import NEEDS_KEY
 from raftlog.records.input import AS_BYTES, Layout, lines_from, opened, table_kind, table_options
-from raftlog.records.partitioners import choose_partitioner
+from raftlog.records.partitioners import choose_partitioner, named_partitioner
 from raftlog.records.placement import Placement
 from raftlog.records.producers import ALL_REPLICAS, COMPRESSIONS, DELIVERY_TIMEOUT_S_DEFAULT, has_topic, open_producer
 from raftlog.records.rejects import Rejects
@@ -179,6 +179,7 @@ def produce(
     declared = declared_for_csv(types, is_csv=csv, schema=schema)
     if rejects_file is not None and transactional_id is not None:
         raise InvalidArgument("--rejects and --transactional-id exclude each other: a transaction is sent as a whole, or not at all")
+    named = named_partitioner(partitioner, session.properties)
     partitioner = choose_partitioner(partitioner, session.properties)
     if schema is not None and registry is None and str(schema) != DERIVE:
         raise InvalidArgument("--schema needs --registry")
@@ -234,7 +235,7 @@ def produce(
                     if json_lines and partition is None:
                         records = with_partitions(session, producer, topic, records, note=note)
         if has_partitions:
-            records = Placement(records, is_topic_new, print_error, note).placed(records, session, producer, topic)
+            records = Placement(records, is_topic_new, print_error, note, partitioner=named).placed(records, session, producer, topic)
         quiet = replace(session, shows_waiting=False)  # There is a progress bar.
         if transactional_id is None:
             sender = Sender(quiet, producer, topic, acks=acks, rejects=rejects, warn=print_error, advise=advise)
