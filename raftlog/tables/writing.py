@@ -17,7 +17,7 @@ from raftlog.records.codec import Part, Schema, SchemaId
 from raftlog.records.reader import Events
 from raftlog.records.text import ANY_PARTITION, NOW, Record, Refuse
 
-from .columns import KEY, PARTITION, TIMESTAMP, TOMBSTONE
+from .columns import KEY, OF_RECORD, PARTITION, RAW_VALUE, TIMESTAMP, TOMBSTONE
 from .decoding import kind_of
 from .formats.types import UNKNOWN, VALUE
 from .frame_schema import derive_schema
@@ -31,6 +31,9 @@ if TYPE_CHECKING:
 
 ROWS_PER_STEP: Final = 4096  # Only so many rows are Python objects at a time.
 EXTENSIONS: Final = ("arrow.json", "arrow.uuid")  # The stored values of other extension types may mean anything.
+RAW_VALUE_WINS: Final = (
+    f"rows with a {RAW_VALUE} are sent with these bytes, and changes to their fields are lost; set it to null in a row that you correct"
+)
 
 
 @dataclass(frozen=True)
@@ -119,7 +122,10 @@ class Rows:
         own_keys = self._own_keys(batch, keys, key_versions)
         has_other_forms = any(each is not None and each.has_other_forms for each in (key_versions, versions))
         forms = {"key": keys, "value": values}
+        has_fields = not set(batch.schema.names).issubset(OF_RECORD)
         for row, parts in enumerate(parts_of(batch, warn)):
+            if has_fields and parts.raw_value is not None:
+                warn(RAW_VALUE_WINS)
             key = keys.texts.rows[row]
             record = self._record_of(key, values.texts.rows[row], parts, is_own_key=key == own_keys[row])
             yield record._replace(other_forms=partial(_other_forms, forms, row)) if has_other_forms else record

@@ -112,6 +112,16 @@ def test_a_partitioner_that_the_rows_override_gets_a_warning(levels: str, topic_
     assert "fnv1a has no effect" in run_here("produce", levels, "--file", str(file), "--partitioner", "fnv1a")[1]
 
 
+def test_a_correction_is_not_dropped_without_a_word(topic_with: TopicWith, admin: Admin) -> None:
+    with pytest.warns(RuntimeWarning, match="does not fit"):
+        rows = polars.DataFrame(read(topic_with('{"price": 1}', '{"price": "n/a"}')))
+    corrected = rows.with_columns(polars.col("price").fill_null(0))
+    with pytest.warns(RuntimeWarning, match="changes to their fields are lost; set it to null"):
+        write(topic := topic_with(), corrected)
+    write(topic, corrected.with_columns(_raw_value=None))
+    assert [json.loads(record.value or "")["price"] for record in admin.consume(topic)] == [1, "n/a", 1, 0]
+
+
 @pytest.mark.parametrize("value", ["{}", None])
 def test_latest_warns_of_a_key_in_two_partitions(value: str | None, topic_with: TopicWith) -> None:
     others = [Record("{}", key="gone", partition=1), Record(None, key="gone", partition=1), Record(None, key="never", partition=0)]
