@@ -139,9 +139,9 @@ def write(
     key_columns = _key_columns(key)
     with _connect("raftlog.write", bootstrap_servers, client_config, timeout_s) as client, ExitStack() as stack:
         from .frames import stream_of
-        from .writing import Rows
+        from .writing import Rows, with_partition_column
 
-        rows = Rows(stack.enter_context(stream_of(frame)), key_columns)
+        rows = Rows(with_partition_column(stack.enter_context(stream_of(frame))), key_columns)
         exists = _check_topic(client, one_name(topic, "topic"), may_be_missing=create)  # No schema is registered for a wrong name.
         named = named_partitioner(partitioner, client.session().properties)
         partitioner = choose_partitioner(partitioner, client.session().properties)

@@ -16,6 +16,7 @@ TOMBSTONE: Final = "_tombstone"
 ERROR: Final = "_error"
 RAW_KEY: Final = "_raw_key"
 RAW_VALUE: Final = "_raw_value"
+TOPIC_PARTITION: Final = "_topic_partition"  # The name of PARTITION in Iceberg, which has a column `_partition` of its own.
 
 TIMESTAMP_TYPE: Final = pa.timestamp("us", "UTC")  # Records have milliseconds, but SQL, Delta and Iceberg have this type.
 HEADERS_TYPE: Final = pa.list_(pa.struct({"key": pa.string(), "value": pa.binary()}))  # It is no map, because a key may occur twice.

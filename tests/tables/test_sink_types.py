@@ -24,7 +24,7 @@ from raftlog.tables.sinks.partitions import parse_partitions, unfit_for_partitio
 from raftlog.testing import Cluster
 from tests.tables.lakes import Lake
 from tests.tables.sink_runs import STORES, before_commit, follow, numbered
-from tests.tables.test_read import MILLIS, NOON, NOON_MS, avro_file
+from tests.tables.test_read import MILLIS, NOON, NOON_MS, avro_file, write
 from tests.tables.test_types import decimal
 
 TopicWith = Callable[..., str]
@@ -49,6 +49,13 @@ def test_objects_in_a_table_of_text_get_a_warning(lake: Lake, topic_with: TopicW
     assert "JSON objects" not in lake.notes(topic)
     admin.produce(topic, numbered(1, 2))
     assert "the values are JSON objects now" in lake.notes(topic)
+
+
+def test_rows_of_a_table_return_to_their_partitions(lake: Lake, topic_with: TopicWith, admin: Admin) -> None:
+    topic = topic_with(*(Record('{"n": 1}', key="a", partition=partition) for partition in (0, 1)), partitions=2)
+    lake.sink(topic)
+    write(copy := topic_with(partitions=2), lake.read())
+    assert {(record.partition, record.value) for record in admin.consume(copy)} == {(0, b'{"n": 1}'), (1, b'{"n": 1}')}
 
 
 def test_a_table_of_an_earlier_release_keeps_its_types(lake: Lake, topic_with: TopicWith, admin: Admin) -> None:

@@ -30,14 +30,13 @@ from sqlalchemy.exc import IntegrityError, OperationalError
 
 from raftlog.client.errors import ClientError, InvalidArgument
 
-from ..columns import OFFSET, PARTITION, TIMESTAMP
+from ..columns import OFFSET, PARTITION, TIMESTAMP, TOPIC_PARTITION
 from .layout import Layout, leaves_of
 from .store import BUFFER_BYTES, ERRORS_SUFFIX, LAYOUT_PROPERTY, SMALL_FILES_MIN, TOPIC_ID, TOPIC_PROPERTY, State, Store
 
 OFFSETS_PROPERTY: Final = "raftlog.offsets"
 ACCEPTED_PROPERTY: Final = "raftlog.accepted-row"  # The user has accepted that this snapshot lacks this last row.
 SEQUENCE_PROPERTY: Final = "raftlog.sequence-number"  # The sequence number of the snapshot that has set OFFSETS_PROPERTY.
-TOPIC_PARTITION: Final = "_topic_partition"  # Iceberg has a column `_partition` of its own.
 # Spark refuses a table with one of Iceberg's own columns.
 RESERVED: Final = (TOPIC_PARTITION, "_file", "_pos", "_deleted", "_spec_id", "_row_id", "_last_updated_sequence_number")
 CATALOG_FILE: Final = "catalog.db"
