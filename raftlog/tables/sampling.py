@@ -95,7 +95,7 @@ class Survey:
     @property
     def _schemas(self) -> dict[SchemaId, Any]:
         """Other bytes may look like an id. So a schema of another subject must fit its records, and most of the sample must have fields."""
-        is_usual = self.is_structured or 2 * (self._fitting.total() + self._objects) > self._count
+        is_usual = self.is_structured or self.has_mostly_fields
         return {
             key: schema for key, schema in self._found.items() if key in self._versions or (is_usual and self._fitting[key] > self._unfitting[key])
         }
@@ -108,6 +108,11 @@ class Survey:
     @property
     def has_schemas(self) -> bool:
         return bool(self._schemas)
+
+    @property
+    def has_mostly_fields(self) -> bool:
+        """True if more than half of the sample are JSON objects, or have known schemas."""
+        return 2 * (self._fitting.total() + self._objects) > self._count
 
     @property
     def is_empty(self) -> bool:

@@ -44,7 +44,29 @@ def test_the_first_record_does_not_make_a_table_narrow(lake: Lake, topic_with: T
     assert lake.sink(topic) == []
 
 
-def test_objects_in_a_table_of_text_get_a_warning(lake: Lake, topic_with: TopicWith, admin: Admin) -> None:
+def test_first_lines_of_text_do_not_make_a_table_of_text(lake: Lake, topic_with: TopicWith, admin: Admin) -> None:
+    topic = topic_with("test", "again", '{"value": 9, "_day": 1}', Record(None, key="gone"))
+    lake.sink(topic, "--partition-by", "day")
+    assert lake.column("value") == ["test", "again", '{"value": 9, "_day": 1}', None]
+    admin.produce(topic, ['{"value": 100.5}', '{"value": 2, "at": {"x": 1}}'])
+    assert "the values have fields now" in lake.notes(topic)
+    admin.produce(topic, ['{"value": 3, "more": true}', "text"])
+    lake.sink(topic)
+    assert lake.column("_whole_value") == ["test", "again", *[None] * 5]
+    assert lake.column("value") == [None, None, 9, None, 100.5, 2, 3]
+    assert (lake.column("_day_")[2], lake.errors.column("_raw_value")) == (1, [b"text"])
+
+
+def test_records_with_a_schema_follow_a_line_of_text(lake: Lake, topic_with: TopicWith, admin: Admin, tmp_path: Path) -> None:
+    lake.sink(topic := topic_with("test"))
+    for numbers in ([100], [1]):  # The bytes of the first are not UTF-8.
+        admin.produce(topic, numbered(*numbers), registry="local", schema=avro_file(tmp_path, n="long"))
+        lake.sink(topic)
+    assert lake.column() == [None, 100, 1]
+
+
+@pytest.mark.usefixtures("old_tables")
+def test_objects_in_a_large_table_of_text_get_a_warning(lake: Lake, topic_with: TopicWith, admin: Admin) -> None:
     topic = topic_with("test")
     assert "JSON objects" not in lake.notes(topic)
     admin.produce(topic, numbered(1, 2))

@@ -9,6 +9,7 @@ layout.py         the columns of a table, and how they grow
 reading.py        decodes records for a layout
 column_choice.py  decides when the layout changes
 widening.py       the wider types and new names that a young table may take
+late_fields.py    the fields of a young table that began with text
 retyping.py       converts the rows that a table has
 partitions.py     partitions by day or by a column
 

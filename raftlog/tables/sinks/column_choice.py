@@ -7,6 +7,7 @@ because all rows are written again for that. Later it changes only if the user d
 from __future__ import annotations
 
 from collections.abc import Callable
+from itertools import chain
 from typing import Final, NamedTuple
 
 import pyarrow as pa
@@ -16,10 +17,12 @@ from raftlog.client.errors import ClientError
 from raftlog.records.declared_types import text_of_place
 
 from .. import SAMPLE_DEFAULT
+from ..columns import HEADERS
 from ..declared import Wanted, as_option
 from ..formats.misfits import declaration_of
 from ..formats.places import simple_types, type_at
-from ..formats.types import MIXED
+from ..formats.types import MIXED, VALUE
+from .late_fields import may_have_fields, records_in
 from .layout import Layout
 from .reading import Growth, LayoutReader, RowMisfit
 from .retyping import changes_between, retyped_rows
@@ -63,6 +66,9 @@ class ColumnChoice:
 
     def fit(self, raw: pa.RecordBatch) -> Fitted | None:
         """Decode records, after the table has got the columns that they need. Return None if these change the limits of a chunk."""
+        if (layout := self._layout_with_fields(raw)) is not None:
+            self._adopt(layout)
+            return None
         before = self._reader.table
         rows = before.decoded(raw)
         if (growth := self._reader.growth(raw, rows)) is not None:
@@ -81,11 +87,25 @@ class ColumnChoice:
             misfits = list(self._reader.misfits(raw, rows))
         return Fitted(rows, min((each.row for each in misfits if each.misfit.is_evolved), default=None))
 
+    def _layout_with_fields(self, raw: pa.RecordBatch) -> Layout | None:
+        """Return a new layout for a young table of text or bytes, if its rows and these records together would give a new table fields."""
+        layout = self._reader.layout
+        is_chosen = layout.values.declared or any(field.column == VALUE for field in layout.partition_by)
+        if not layout.values.is_whole or is_chosen or not layout.may_widen or self._is_grown_up or not may_have_fields(raw):
+            return None
+        self._is_grown_up = self._store.row_count() >= YOUNG_ROWS_MAX
+        # The records alone come first, because the look at the rows needs a commit.
+        if self._is_grown_up or self._reader.layout_with_fields([raw]) is None or not self._is_young():
+            return None
+        earlier = map(records_in, self._store.tables([VALUE, HEADERS]))
+        return self._reader.layout_with_fields(chain(earlier, [raw]))
+
     def _warn_of_objects(self, raw: pa.RecordBatch) -> None:
-        """One line of text, sent to try a new topic, may have decided that its table has no fields."""
+        """A large table of text does not get fields."""
         if self._has_warned_of_objects or not self._reader.layout.values.is_whole:
             return
-        if 2 * pc.starts_with(raw["value"], '{"').true_count > len(raw):
+        may_change = self._reader.layout.may_widen and not self._is_grown_up
+        if not may_change and 2 * pc.starts_with(raw["value"], '{"').true_count > len(raw):
             self._has_warned_of_objects = True
             self._warn(
                 f"{self._store.place}: the values are JSON objects now, but the first ones were not, so the table has "

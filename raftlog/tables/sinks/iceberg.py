@@ -322,7 +322,7 @@ class IcebergStore(Store):
 
 def _replace_columns(transaction: Any, old: pa.Schema, new: pa.Schema) -> None:
     """Iceberg can't change most types. So a changed column is dropped, and a new one takes its position."""
-    pairs = zip(old, new, strict=True)
+    pairs = zip(old, new, strict=False)  # Added columns come last.
     changed = [before.name for before, after in pairs if leaves_of(pa.struct([before])) != leaves_of(pa.struct([after]))]
     if not changed:
         return

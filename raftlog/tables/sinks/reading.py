@@ -27,6 +27,7 @@ from ..scan import Topic
 from ..table import TopicTable
 from ..unpacking import unpack
 from .bad_records import with_errors
+from .late_fields import with_fields, without_whole
 from .layout import REFUSALS, TEXT_KEYS, Fields, Layout, column_of, refusals_of
 from .partitions import unfit_for_partitions
 from .store import Store
@@ -88,6 +89,20 @@ class LayoutReader:
             return None
         keys, values = (Fields().grown(survey, joins_names=self._store.JOINS_NAMES) for survey in surveys)
         return Layout(keys, values, may_widen=True).declaring(declared)
+
+    def layout_with_fields(self, sample: Iterable[pa.RecordBatch]) -> Layout | None:
+        """Return the layout for a table of text or bytes if most of these records are objects or one has a schema, and otherwise None."""
+        surveys = self._surveys(self.layout, sample, Declared())
+        assert surveys is not None
+        _, survey = surveys
+        if not survey.has_mostly_fields and not survey.has_schemas:
+            return None
+        values = without_whole(self.layout.values).grown(survey, joins_names=self._store.JOINS_NAMES)
+        return self.layout._replace(values=values)
+
+    def rows_with_fields(self, rows: pa.Table) -> pa.Table:
+        """Convert the rows of a table of text or bytes, after `use` has got the result of `layout_with_fields`."""
+        return with_fields(self.layout.values, self._decoders["value"], self._store, rows)
 
     def growth(self, raw: pa.RecordBatch, rows: pa.RecordBatch) -> Growth | None:
         """Return None unless these records have errors, a new schema or the first key. Then decode them again."""

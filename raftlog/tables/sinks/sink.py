@@ -34,6 +34,7 @@ from ..scan import Offsets, Scanner
 from . import INTERVAL_S_DEFAULT
 from .bad_records import ERRORS, REASONS_MAX, Reason, bad_rows, reasons_of
 from .column_choice import ColumnChoice
+from .late_fields import WHOLE_VALUE_COLUMN
 from .layout import Layout
 from .partitions import PartitionField, check_partitions
 from .reading import LayoutReader
@@ -389,7 +390,11 @@ class Sink:
         self._commit()
         self._is_loaded = False
         changes = [] if self._store.state is None else changes_between(self._reader.layout, layout)
-        if changes:
+        if self._reader.layout.values.is_whole and not layout.values.is_whole:
+            self._reader.use(layout._replace(rewrite_count=layout.rewrite_count + 1))
+            self._events.warn(f"rewriting {self._store.place}: the values have fields now; earlier ones without fields stay in {WHOLE_VALUE_COLUMN}")
+            self._store.rewrite(self._state(), self._reader.rows_with_fields)
+        elif changes:
             self._reader.use(layout._replace(rewrite_count=layout.rewrite_count + 1))
             self._events.warn(f"rewriting {self._store.place}: {', '.join(map(str, changes))}")
             in_table = [change.named(self._store.column_name) for change in changes]
