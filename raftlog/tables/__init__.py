@@ -14,7 +14,7 @@ sql.py          runs a query with DuckDB                                 conditi
 confinement.py  keeps a query from files and addresses                   duckdb_types.py what DuckDB loses on the way to Arrow
 query_thread.py waits for DuckDB, and interrupts it                      sql_text.py     statements, SHOW TABLES and `_headers['name']`
 sql_csv.py      the local CSV files of a query                           sql_completion.py  completes names in the shell
-sql_times.py    the times that DuckDB can't compute with
+sql_times.py    the times that DuckDB can't compute with           sql_uses.py     the columns that a query uses as numbers
 
 Writing
 writing.py      rows as records                                          rows.py         Arrow's values as JSON

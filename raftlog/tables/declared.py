@@ -61,6 +61,8 @@ class Wanted:
     option: Callable[[str], str] = as_option_of_sql
     arrow_columns: Mapping[Place, Type] = field(default_factory=dict)
     json_names: frozenset[str] = frozenset()  # A query uses the fields with these names as JSON.
+    compared_names: frozenset[str] = frozenset()  # It compares these by size, or computes with them.
+    number_names: frozenset[str] = frozenset()  # It uses these only as numbers.
 
     def resolve(self, find_registry: Callable[[], SchemaRegistry | None]) -> Declared:
         """Raises ClientError."""
@@ -70,7 +72,8 @@ class Wanted:
             if place[0] in OF_RECORD and place[0] != KEY:
                 raise InvalidArgument(f"{place[0]} is a column of every topic; only {KEY} and the fields of values have declared types")
         schema = self.declaration.schema(find_registry)
-        return Declared(columns, schema, NO_FIELDS if schema is None else _fields_of(schema), self.json_names)
+        fields = NO_FIELDS if schema is None else _fields_of(schema)
+        return Declared(columns, schema, fields, self.json_names, self.compared_names, self.number_names)
 
 
 @dataclass(frozen=True)
@@ -81,6 +84,8 @@ class Declared:
     schema: Schema | None = None
     schema_fields: Type = NO_FIELDS
     json_names: frozenset[str] = frozenset()
+    compared_names: frozenset[str] = frozenset()
+    number_names: frozenset[str] = frozenset()
 
     def of_values(self) -> Declared:
         return replace(self, columns={place: kind for place, kind in self.columns.items() if place[0] != KEY})

@@ -27,7 +27,7 @@ from .formats.connect_decimals import places_of_decimals
 from .formats.evolution import Renaming, evolved_type, renamings_between, with_plain_json
 from .formats.inference import Guess
 from .formats.misfits import ROOMY_DECIMAL, declaration_of
-from .formats.places import simple_types, type_at, with_type_at
+from .formats.places import covers, simple_types, type_at, with_type_at
 from .formats.times import TIME, Times
 from .formats.types import JSON, MIXED, NO_FIELDS, UNKNOWN, VALUE, Type, common_type, finished
 from .origin import DECLARED, ID_BYTES, Origin, binary_format, has_header, kind_of, shape_of
@@ -75,6 +75,7 @@ class Survey:
         self._unknown_ids: set[SchemaId] = set()
         self._messages: dict[str, None] = {}  # The Protobuf messages that the sample has.
         self._json, self._times = Guess(), Times()
+        self._plain_numbers = Guess()  # The values that are only a number.
         self._count = self._objects = self._numbers = self._framed = 0
         self._is_text, self._has_asked = True, False
         self.is_structured = False  # Set it before `add` if the records are known not to be text or bytes. Then no majority is needed.
@@ -141,7 +142,9 @@ class Survey:
             elif part == "value":
                 values = _decoded(parsed, payloads)
                 objects = [value for value in values if type(value) is dict]
-                self._numbers += sum(type(value) in (int, Raw) for value in values)
+                numbers = [value for value in values if type(value) in (int, Raw)]
+                self._numbers += len(numbers)
+                self._plain_numbers.add(numbers)
                 self._objects += len(objects)
                 self._json.add(objects)
 
@@ -212,7 +215,7 @@ class Survey:
         decoder = partial(Decoder, origin, declared=self._declared.places, option=option, is_for_sql=is_for_sql)
         if whole is not None:
             if is_for_sql and option is not None and not self._declared.columns:
-                self._warn_of_plain_numbers(option, warn)
+                whole = self._with_plain_numbers(whole, option, warn)
             return decoder(self._declared.over(whole), is_whole=True)
         self._warn_of_misspelt(found, warn)
         found = self._with_json_for_query(found, warn)
@@ -223,12 +226,26 @@ class Survey:
         kind = self._with_mixed_resolved(kind, option, warn, is_for_sql=is_for_sql)
         if is_for_sql and option is not None:
             self._warn_of_decimals(kind, option, warn)
+            self._warn_of_numbers_in_strings(kind, option, warn)
         return decoder(kind, is_whole=False, has_fields=has_fields)
 
-    def _warn_of_plain_numbers(self, option: Callable[[str], str], warn: Callable[[str], None]) -> None:
-        if 2 * self._numbers > self._count:
-            fix = option(declaration_of((VALUE,), pa.float64()))
-            warn(f"{self._topic}: {VALUE} is text, so its numbers are compared as text; {fix} makes numbers")
+    def _with_plain_numbers(self, whole: Type, option: Callable[[str], str], warn: Callable[[str], None]) -> Type:
+        """Values that are mostly numbers are numbers for a query that uses them so. Other queries get their text."""
+        if 2 * self._numbers <= self._count:
+            return whole
+        if VALUE in self._declared.number_names:
+            return pa.struct({VALUE: self._plain_numbers.type()})
+        fix = option(declaration_of((VALUE,), pa.float64()))
+        warn(f"{self._topic}: {VALUE} is text, so its numbers are compared as text; {fix} makes numbers")
+        return whole
+
+    def _warn_of_numbers_in_strings(self, kind: Type, option: Callable[[str], str], warn: Callable[[str], None]) -> None:
+        """Strings stay strings, because they may be codes. `produce --csv` sends all numbers so, unless they are declared."""
+        for place, each in simple_types(kind):
+            is_compared = each == pa.string() and place[-1].lower() in self._declared.compared_names
+            if is_compared and self._json.has_numbers_in_strings(place) and not covers(self._declared.places, place):
+                fix = option(declaration_of(place, pa.float64()))
+                warn(f"{self._topic}: {text_of_place(place)} has numbers in strings, which are compared as text; {fix} makes numbers")
 
     def _warn_of_misspelt(self, found: Type, warn: Callable[[str], None]) -> None:
         """A declared field that the sample lacks may be a rare one, so only a similar name is a hint."""

@@ -32,6 +32,7 @@ from .duckdb_types import check_exportable, with_json
 from .query_thread import QueryThread
 from .scan import count_of
 from .sql_csv import csv_views
+from .sql_uses import ColumnUses
 from .table import Cut, Misfits, TopicTable, progress_of
 
 OFFLINE: Final = {"autoinstall_known_extensions": False, "autoload_known_extensions": False, "python_enable_replacements": False}
@@ -91,7 +92,7 @@ def query(
             wanted = wanted_by_topic(types, read=names, topics=topics)
             json_names = sql_text.names_used_as_json(sql_text.tokens_of(text))
             for topic in [client.find(name) for name in names]:
-                of_topic = replace(wanted[topic.name], json_names=json_names)
+                of_topic = replace(wanted[topic.name], json_names=json_names, compared_names=tables.uses.compared, number_names=tables.uses.numbers)
                 table = client.open(topic, scans, registry=registry, sample=sample, wanted=of_topic, is_for_sql=True)
                 database.register(topic.name, TopicDataset(table, scans, is_latest=topic.name in latest))
                 scans.is_sampled |= count_of(topic.offsets) > sample
@@ -130,15 +131,17 @@ class Tables(NamedTuple):
 
     names: list[list[str]]
     starts: set[int]
+    uses: ColumnUses
 
 
 def _tables_in(database: Any, text: str, topics: Sequence[str], *, is_confined: bool) -> Tables:
     """Raises InvalidArgument."""
-    found = Tables([], set())
+    found = Tables([], set(), ColumnUses())
 
     def note(node: dict[str, Any]) -> dict[str, Any]:
         if is_confined:
             check_node(node)
+        found.uses.add(node)
         if node.get("show_type") == "SHOW_SPECIAL":
             raise InvalidArgument("only SHOW TABLES knows the topics, and only as a statement of its own")
         if node.get("type") == "BASE_TABLE":
@@ -184,7 +187,7 @@ def _rewritten(database: Any, text: str, tables: Tables, topics: Sequence[str], 
     if folder is not None:
         files = [".".join(parts) for parts in tables.names if not _topics_among([parts], topics)]
         words = {token.name.lower() for token in tokens if not token.is_string and not token.text[0].isdecimal()}
-        edits += sql_text.table_edits(tokens, tables.starts, csv_views(database, files, words, folder, warn))
+        edits += sql_text.table_edits(tokens, tables.starts, csv_views(database, files, words, tables.uses.numbers, folder, warn))
     return sql_text.edited(text, edits)
 
 

@@ -10,9 +10,11 @@ from collections.abc import Callable, Iterable, Set
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from raftlog.client.errors import file_error
+from raftlog.client.errors import InvalidArgument, file_error
+from raftlog.records.formats.problems import quoted
 from raftlog.records.input import lines_from, opened
 from raftlog.text.decoding import NotText
+from raftlog.text.display import counted
 from raftlog.text.table_layout import Options, TableProblem
 from raftlog.text.tables import Table
 
@@ -34,12 +36,13 @@ class Copy(NamedTuple):
     number_columns: set[str]
 
 
-def csv_views(database: Any, names: Iterable[str], words: Set[str], folder: Path, warn: Callable[[str], None]) -> dict[str, str]:
+def csv_views(database: Any, names: Iterable[str], words: Set[str], numbers: Set[str], folder: Path, warn: Callable[[str], None]) -> dict[str, str]:
     """Create a view for each name that is a CSV file, and return the views by these names. Raises ClientError.
 
-    `words` are those of the query, in lower case. `folder` gets copies of the files.
+    `words` are those of the query, in lower case, and `numbers` the columns that it uses only as numbers. `folder` gets copies of the files.
     """
     views = {}
+    _keep_casts_from_reader(database)
     for number, name in enumerate(dict.fromkeys(filter(CSV_NAME.fullmatch, names))):
         path = Path(os.path.expanduser(name))
         has_partition_columns = "=" in str(path.parent)  # DuckDB takes `year=2026/a.csv` for a part of a larger table.
@@ -57,11 +60,56 @@ def csv_views(database: Any, names: Iterable[str], words: Set[str], folder: Path
             schema, alias = f"raftlog_csv_{number}", path.name.strip(".").partition(".")[0]
             views[name] = f"{schema}.{quoted_name(alias)}"
             database.execute(f"create schema {schema}; create view {views[name]} as {copy.query}").fetchall()
+            casts = []
             for column in sorted(copy.number_columns & _text_columns(database, schema)):
-                if column.lower() in words:
+                kind = _number_type(database, views[name], name, column, warn) if column.lower() in numbers else None
+                if kind is not None:
+                    casts.append(f"try_cast({quoted_name(column)} as {kind}) as {quoted_name(column)}")
+                elif column.lower() in words:
                     fix = f"try_cast({quoted_name(column)} as double) converts the plain ones"
                     warn(f"{name}: {column} has cells that are not plain numbers, so its numbers are compared as text; {fix}")
+            if casts:
+                database.execute(f"create or replace view {views[name]} as select * replace ({', '.join(casts)}) from ({copy.query})").fetchall()
     return views
+
+
+def _keep_casts_from_reader(database: Any) -> None:
+    """DuckDB 2.0.1 moves `try_cast` into its reader of CSV, which then fails at a cell that it can't convert."""
+    if database.execute("from duckdb_optimizers() where name = 'type_pushdown'").fetchall():
+        database.execute("set disabled_optimizers = 'type_pushdown'").fetchall()
+
+
+def _number_type(database: Any, view: str, file: str, column: str, warn: Callable[[str], None]) -> str | None:
+    """Return the type for the numbers in a column of text, or None if they are codes. Warn of the other cells, which become null.
+
+    Raises InvalidArgument if one of those is a number, too.
+    """
+    name = quoted_name(column)
+    query = f"""
+        select
+            bool_or(regexp_matches(cell, '^0[0-9]')),
+            bool_and(is_odd or (regexp_full_match(cell, '[+-]?[0-9]+') and try_cast(cell as bigint) is not null)),
+            any_value(cell) filter (is_odd and regexp_full_match(cell, ?)),
+            count(*) filter (is_odd),
+            min(place) filter (is_odd),
+            arg_min(cell, place) filter (is_odd)
+        from (select row_number() over () as place, {name} as cell, try_cast({name} as double) is null as is_odd from {view})
+        where cell is not null
+    """
+    ((has_codes, is_whole, odd_number, odd_count, first_row, first_cell),) = database.execute(query, [NUMBER.pattern]).fetchall()
+    if has_codes:
+        return None
+    if odd_number is not None:
+        raise InvalidArgument(
+            f"{file}: {column} has numbers such as {quoted(odd_number)}, which would be compared as text; "
+            f"convert them, as with replace({name}, ',', '.')::double, or write {name}::varchar"
+        )
+    if odd_count:
+        warn(
+            f"{file}: {column} is null in {counted(odd_count, 'row')} without a number. "
+            f"The first is row {first_row}, with {quoted(first_cell)}; {name}::varchar keeps the text"
+        )
+    return "bigint" if is_whole else "double"
 
 
 def _text_columns(database: Any, schema: str) -> set[str]:

@@ -80,7 +80,10 @@ def test_bytes_that_are_declared_as_text_must_be_text(avro_topic: Callable[..., 
 
 def test_numbers_do_not_become_text_without_a_word(topic_with: TopicWith) -> None:
     plain = topic_with("9", "100")
-    assert "--types value=double makes numbers" in sql(f"select max(value) from {plain}")[1]
+    assert "--types value=double makes numbers" in sql(f"select max(value) from {plain} where value like '1%'")[1]
+    strings = topic_with(*objects("x", "9.50", "100.00", "", "n/a"))
+    assert "x has numbers in strings, which are compared as text; --types x=double" in sql(f"select max(x) from {strings}")[1]
+    assert sql(f"select x from {strings} where x = '9.50'") == (["9.50"], "")
     assert sql(f"select max(value) from {plain}", "--types", "value=double") == ([100], "")
     rare = topic_with(*objects("x", None, None, 9.5, None, None))
     assert "--types x=double as a number" in sql(f"select max(x) from {rare}", "--sample", "2")[1]
@@ -90,8 +93,41 @@ def test_numbers_do_not_become_text_without_a_word(topic_with: TopicWith) -> Non
 @pytest.mark.parametrize("odd", ["n/a", "9,50", "$7"])
 def test_numbers_of_a_local_csv_do_not_become_text_without_a_word(odd: str, tmp_path: Path) -> None:
     (path := tmp_path / "prices.csv").write_text(f"id;zip;price\n1;01234;9.50\n2;01235;100.00\n3;99999;{odd}\n")
-    assert "price has cells that are not plain numbers" in sql(f"select max(price) from '{path}'")[1]
+    assert "price has cells that are not plain numbers" in sql(f"select max(price::varchar) from '{path}'")[1]
+    assert sql(f"select try_cast(price as double) from '{path}'")[0] == [9.5, 100, None]
+    if odd == "n/a":
+        assert sql(f"select max(price) from '{path}'")[0] == [100]
+    else:
+        assert f"price has numbers such as '{odd}'" in run_here("sql", f"select max(price) from '{path}'", status=2)[1]
     assert sql(f"select max(id), max(zip) from '{path}'") == ([3], "")
+
+
+@pytest.mark.parametrize(
+    "query",
+    [
+        "select max(value) from {}",
+        "select value from {} where value > '10'",
+        "select value from {} t where t.VALUE between 10 and 200",
+        "select value from {} order by 1 desc limit 1",
+        "select value as v from {} order by v desc limit 1",
+        "select arg_max(value, value) from {}",
+        "select sum(value) - 9 from {}",
+    ],
+)
+def test_plain_numbers_are_compared_as_numbers(query: str, topic_with: TopicWith, tmp_path: Path) -> None:
+    found, warning = sql(query.format(topic_with("9", "100", "n/a")))
+    assert found == [100]
+    assert re.search("offset 2: .*--types value=string would hold it", warning)
+    (path := tmp_path / "a.csv").write_text("id,value\n1,9\n2,100\n3,n/a\n4,\n")
+    found, warning = sql(query.format(f"'{path}'"))
+    assert found == [100]
+    assert "value is null in 1 row without a number. The first is row 3, with 'n/a'" in warning
+
+
+def test_plain_numbers_stay_text_in_other_queries(topic_with: TopicWith) -> None:
+    topic = topic_with("9.50", "100", "n/a")
+    assert sql(f"select value from {topic} order by _offset")[0] == ["9.50", "100", "n/a"]
+    assert sql(f"select max(value::double) from {topic} where value <> 'n/a'")[0] == [100]
 
 
 def test_a_key_that_is_not_text_names_its_option(topic_with: TopicWith) -> None:

@@ -9,7 +9,7 @@ from collections import Counter, defaultdict
 from collections.abc import Sequence
 from decimal import Decimal
 from itertools import chain
-from typing import Any
+from typing import Any, Final
 
 import pyarrow as pa
 from msgspec import Raw
@@ -19,8 +19,10 @@ from raftlog.records.declared_types import ITEM, Place
 from raftlog.records.formats.problems import Mismatch
 from raftlog.records.formats.values import NOT_FINITE_NAMES, decimal_of
 
-from .simple_values import DATE, DOUBLE_WHOLE_MAX, INT64, TIME, exact_double
+from .simple_values import DATE, DOUBLE_WHOLE_MAX, INT64, PLAIN_NUMBER, TIME, exact_double
 from .types import DECIMAL_DIGITS_MAX, DEPTH_MAX, FIELDS_MAX, JSON, MIXED, NESTED_FIELDS_MAX, UNKNOWN, Type, fields_of
+
+VOTERS_MAX: Final = 100  # So many strings of each batch decide whether a field has numbers in strings.
 
 
 class Guess:
@@ -38,6 +40,7 @@ class Guess:
         self._has_nanoseconds = False
         self._is_not_finite = True  # Each string is the name of a number.
         self._whole_digits = self._scale = 0
+        self._number_votes = 0  # The strings that are numbers, less the other ones.
 
     def add(self, values: Sequence[Any]) -> None:
         """Take values of `exact_json.loads`."""
@@ -53,6 +56,7 @@ class Guess:
                 self._item.add(list(chain.from_iterable(alike)))
             elif form is str:
                 self._is_not_finite = self._is_not_finite and NOT_FINITE_NAMES.issuperset(alike)
+                self._number_votes += sum(1 if PLAIN_NUMBER.fullmatch(text) else -1 for text in alike[:VOTERS_MAX] if text)
                 self._is_date = self._is_date and all(map(DATE.fullmatch, alike))
                 times = list(map(TIME.fullmatch, alike)) if self._is_time and TIME.fullmatch(alike[0]) else [None]
                 self._is_time = all(times)
@@ -113,10 +117,17 @@ class Guess:
 
     def has_several_types(self, place: Place) -> bool:
         """True if a field has values of more than one of JSON's types."""
+        return len({int if form is Raw else form for form in self._at(place)._forms}) > 1
+
+    def has_numbers_in_strings(self, place: Place) -> bool:
+        """True if most strings of a field are numbers."""
+        return self._at(place)._number_votes > 0
+
+    def _at(self, place: Place) -> Guess:
         if not place:
-            return len({int if form is Raw else form for form in self._forms}) > 1
+            return self
         inner = self._item if place[0] == ITEM else self._fields.get(place[0])
-        return inner is not None and inner.has_several_types(place[1:])
+        return Guess() if inner is None else inner._at(place[1:])
 
     def _type_of_most(self) -> Type:
         forms = self._forms

@@ -31,6 +31,7 @@ CLOCK: Final = r"[0-9]{2}:[0-9]{2}:[0-9]{2}"
 FRACTION: Final = r"(?:\.([0-9]{1,9}))?"
 TIME: Final = re.compile(rf"({DATE.pattern}[Tt ]{CLOCK}){FRACTION}([Zz]|[+-][0-9]{{2}}:[0-9]{{2}})")
 DURATION: Final = re.compile(r"-?[0-9]{1,12}(?:\.[0-9]{1,9})?s")
+PLAIN_NUMBER: Final = re.compile(r"[+-]?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][+-]?[0-9]+)?")  # Leading zeros mean a code.
 EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 INT64: Final = integers_of(pa.int64())
 DOUBLE_WHOLE_MAX: Final = 2**53
