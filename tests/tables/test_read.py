@@ -257,7 +257,7 @@ def test_rows_without_a_schema_are_json(topic_with: TopicWith, admin: Admin) -> 
 def test_a_table_that_was_read_is_written_as_a_copy(topic_with: TopicWith, admin: Admin) -> None:
     values = ['{"a": 1}', '{"a": [{"b": 1.10}]}', None, b"\xff"]
     original, copy = topic_with(*(Record(value, key="k", headers={"h": "1"}) for value in values)), topic_with()
-    with pytest.warns(RuntimeWarning, match="1 record does not fit"):
+    with pytest.warns(RuntimeWarning, match="1 record does not fit"), pytest.warns(RuntimeWarning, match="sent with these bytes"):
         write(copy, raftlog.read(original, timeout_s=30))
     old, new = ([(each.key, each.value, each.headers, each.timestamp_ms) for each in admin.consume(topic)] for topic in (original, copy))
     assert old == new
