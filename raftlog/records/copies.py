@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 from raftlog.admin.queries.topics import create_partitions
 from raftlog.client.brokers import Brokers
-from raftlog.client.errors import ClientError
+from raftlog.client.errors import ClientError, NotAuthorized
 from raftlog.client.session import Session
 from raftlog.text.display import counted
 
@@ -39,6 +39,14 @@ def with_partitions(
                 count = _grown(brokers, topic, wanted, note)
             _wait_until_known(producer, topic, count, timeout_s=session.timeout_s)
         yield record
+
+
+def may_add_partitions(session: Session, topic: str) -> bool:
+    """Return False if the ACLs forbid it. A user who may create a topic need not have the right to alter it. Raises ClientError."""
+    with Brokers(session) as brokers:
+        wanted = _count_of(brokers, topic) + 1
+        problem = create_partitions(brokers, [topic], wanted, validate_only=True)[topic]
+    return not isinstance(problem, NotAuthorized)
 
 
 def _count_of(brokers: Brokers, topic: str) -> int:

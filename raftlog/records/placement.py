@@ -11,7 +11,7 @@ from raftlog.client.brokers import Brokers
 from raftlog.client.session import Session
 from raftlog.text.display import counted
 
-from .copies import with_partitions
+from .copies import may_add_partitions, with_partitions
 from .partitioners import java_partition, librdkafka_partition
 from .text import ANY_PARTITION, Record
 
@@ -37,7 +37,7 @@ class Placement:
 
     def placed(self, records: Iterable[Record], session: Session, producer: Producer, topic: str) -> Iterator[Record]:
         """Return the records with partitions that the topic has. Raises ClientError, and so does the iterator."""
-        if self.is_topic_new:
+        if self.is_topic_new and may_add_partitions(session, topic):
             return with_partitions(session, producer, topic, records, note=self.note, is_table=True)
         with Brokers(session) as brokers:
             (described,) = brokers.retry(lambda: brokers.metadata([topic])).topics

@@ -1,4 +1,4 @@
-"""A user who may not read the topic `_schemas`."""
+"""A user who may not read the topic `_schemas`, or add partitions."""
 
 from __future__ import annotations
 
@@ -56,6 +56,14 @@ def test_plain_json_needs_no_right_on_the_schemas() -> None:
         with pytest.warns(RuntimeWarning, match=f"may have one.*{ADVICE}"):
             assert write(topic, ROWS) == 1
     assert write("blind", ROWS, registry="none") == 1
+
+
+def test_a_copy_needs_no_right_to_add_partitions(admin: Admin) -> None:
+    admin.create_acls("*", operations="all", topics="copy")
+    admin.create_acls("*", operations="alter", topics="copy", permission="deny")
+    rows = pa.table({"n": [1, 2], "_key": ["a", "b"], "_partition": [0, 7]})
+    with pytest.warns(RuntimeWarning, match="the keys choose the partitions of all rows"):
+        assert write("copy", rows, create=True, registry="none") == 2
 
 
 def test_the_sink_stops_only_at_records_with_a_schema(tmp_path: Path) -> None:
