@@ -129,6 +129,7 @@ def test_one_odd_value_leaves_numbers_as_numbers(odd: str, topic_with: TopicWith
     assert found == [Decimal("100.5")]
     fix = re.search(r"offset 2: .*; --types (x=\w+) would hold it", warning)
     assert fix is not None
+    assert ("then its numbers are compared as text" in warning) == (fix[1] == "x=string")
     assert sql(f"select count(x) from {topic}", "--types", fix[1]) == ([3], "")
 
 

@@ -52,6 +52,8 @@ def explained(problem: Mismatch, *, columns: Type, schema: Type, option: Callabl
         if current == needed == pa.string() and type(problem.value) in (int, Raw):
             # The sample may have had only nulls or empty strings in a field of numbers.
             reason += f" as text, and {option(declaration_of(place, pa.float64()))} as a number"
+        elif is_number(current) and needed in (pa.string(), MIXED):
+            reason += ", but then its numbers are compared as text"
     misfit = Misfit(reason)
     misfit.place, misfit.value = place, problem.value
     misfit.needed, misfit.is_evolved = needed, is_evolved
