@@ -109,6 +109,11 @@ def parse_declaration(texts: Iterable[str | os.PathLike[str]]) -> Declaration:
     return Declaration(columns, next(iter(files), None), next(iter(subjects), None))
 
 
+def without_topic(texts: Iterable[str], topic: str) -> list[str]:
+    """Remove the `TOPIC:` that a query of several topics needs before a value of --types."""
+    return [text if text.startswith(SUBJECT) and "=" not in text else text.removeprefix(f"{topic}:") for text in texts]
+
+
 def _parse_column(entry: str) -> tuple[Place, ColumnType]:
     pair = _PAIR.fullmatch(entry.strip())
     if pair is None:

@@ -7,7 +7,7 @@ table.py        a topic as a table: its batches, and their offsets       scan.py
 sampling.py     chooses the columns                                      unpacking.py    the records of many batches at once
 decoding.py     turns keys or values into these columns                  cursor.py       reads many byte strings at once
 origin.py       finds the schema of each key or value                    declared.py     the types that the user has declared
-formats/        the types of each format, and its values in them
+formats/        the types of each format, and its values in them         misspellings.py declared names that resemble a field
 
 SQL
 sql.py          runs a query with DuckDB                                 conditions.py   what a condition leaves of a topic

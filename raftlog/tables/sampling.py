@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
-from difflib import get_close_matches
 from functools import partial, reduce
 from typing import TYPE_CHECKING, Any, Final
 
@@ -30,6 +29,7 @@ from .formats.misfits import ROOMY_DECIMAL, declaration_of
 from .formats.places import simple_types, type_at, with_type_at
 from .formats.times import TIME, Times
 from .formats.types import JSON, MIXED, NO_FIELDS, UNKNOWN, VALUE, Type, common_type, finished
+from .misspellings import misspellings
 from .origin import DECLARED, ID_BYTES, Origin, binary_format, has_header, kind_of, shape_of
 from .scan import ROWS_MAX, Offsets, Scanner, count_of
 
@@ -226,12 +226,8 @@ class Survey:
             warn(f"{self._topic}: {VALUE} is text, so its numbers are compared as text; {fix} makes numbers")
 
     def _warn_of_misspelt(self, found: Type, warn: Callable[[str], None]) -> None:
-        """A declared field that the sample lacks may be a rare one, so only a similar name is a hint."""
-        declared = {place[0] for place in self._declared.columns}
-        others = {name.lower(): name for name in found.names if name not in declared}
-        for name in sorted(declared.difference(found.names)):
-            for similar in get_close_matches(name.lower(), others, 1, 0.75):
-                warn(f"{self._topic}: a type is declared for {name}, which the sample does not have; it has {others[similar]}")
+        for name, similar in misspellings(self._declared.columns, found):
+            warn(f"{self._topic}: a type is declared for {name}, which the sample does not have; it has {similar}")
 
     def _warn_of_decimals(self, kind: Type, option: Callable[[str], str], warn: Callable[[str], None]) -> None:
         """SQL would compare the bytes of these decimals without an error."""

@@ -107,6 +107,26 @@ def test_a_repair_adds_each_record_once(lake: Lake, with_bad_records: str, admin
     assert (lake.column(), lake.errors.column("_raw_value")) == ([1, 1.5, 2, 2.5, 3.5], [b"text", b"worse"])
 
 
+@pytest.mark.parametrize("is_new", [True, False])
+def test_a_misspelt_declaration_is_noticed(is_new: bool, lake: Lake, topic_with: TopicWith) -> None:
+    topic = topic_with('{"price": 1, "user": {"id": 1}}')
+    if not is_new:
+        lake.sink(topic)
+    assert "the field is named price" in lake.refusal(topic, "--types", "Price=double", status=2)
+    assert "the field is named user.id" in lake.refusal(topic, "--types", "user.ID=string", status=2)
+    assert "prize, which becomes a new column beside price" in lake.notes(topic, "--types", "prize=double")
+    assert "new column" not in lake.notes(topic, "--types", f"{topic}:price=double,prize=double")
+    rows = lake.read()
+    assert (rows["price"].type, f"{topic}:price" in rows.schema.names) == (pa.float64(), False)
+
+
+def test_a_repair_says_that_its_table_does_not_exist(lake: Lake, topic_with: TopicWith) -> None:
+    topic = topic_with(*numbered(1))
+    assert "does not exist, so it has no bad records" in lake.notes(topic, *REPAIR)
+    assert "does not exist" not in lake.notes(topic, *REPAIR)
+    assert "was created without partitions" in lake.refusal(topic, "--partition-by", "day", status=2)
+
+
 def test_long_json_fits_no_partition() -> None:
     rows = pa.record_batch({"k": pa.array(["1", json.dumps("p" * 300), None], pa.json_())})
     assert unfit_for_partitions(rows, parse_partitions(["k"]), null_texts=()).keys() == {1}
@@ -292,6 +312,7 @@ def test_a_table_is_partitioned_by_day_and_by_a_column(lake: Lake, topic_with: T
         return Record(json.dumps({"n": n, "city": city, "_day": "mine"}), timestamp_ms=NOON_MS + days * 86_400_000)
 
     topic, options = topic_with(order(1, "Rome"), order(2, "Rome", 1)), ("--partition-by", "day", "--partition-by", "city")
+    assert "Repeat the option" in lake.refusal(topic, "--partition-by", "day,city", status=2)
     for wrong, reason in (("town", "there is no column town"), ("day(city)", "city=timestamp"), ("_headers", "partitions need")):
         assert reason in lake.refusal(topic, "--partition-by", wrong, status=2)
     lake.sink(topic, *options)

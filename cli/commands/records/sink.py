@@ -12,7 +12,7 @@ from raftlog.admin.checked_calls import seconds_of
 from raftlog.admin.connected import connect
 from raftlog.client.errors import InvalidArgument
 from raftlog.extras import needed_for
-from raftlog.records.declared_types import parse_declaration
+from raftlog.records.declared_types import parse_declaration, without_topic
 from raftlog.tables.sinks import INTERVAL_S_DEFAULT
 from raftlog.text.display import counted
 
@@ -94,7 +94,7 @@ def sink(
         group=group,
         registry=registry,
         accepts_loss=accept_loss,
-        types=Wanted(parse_declaration(types or ())),
+        types=Wanted(parse_declaration(without_topic(types or (), topic))),
         partition_by=parse_partitions(partition_by or ()),
         stops_at_bad=stop_at_bad,
         repairs=repair,

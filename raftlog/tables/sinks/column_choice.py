@@ -56,7 +56,9 @@ class ColumnChoice:
         """Give an existing table the declared types."""
         if not wanted.declaration:
             return
-        layout = self._reader.layout.declaring(wanted.resolve(self._reader.find_registry))
+        declared = wanted.resolve(self._reader.find_registry)
+        self._reader.check_names(declared, self._reader.layout.values, self._warn)
+        layout = self._reader.layout.declaring(declared)
         if (problem := self._obstacle(layout)) is not None:
             raise ClientError(f"{self._store.place}: {problem}; declare another type, or fill a new table")
         self._adopt(layout)

@@ -61,7 +61,8 @@ def check_partitions(fields: Sequence[PartitionField], schema: pa.Schema) -> Non
         name = field.column
         if name not in schema.names:
             problem = f"there is no column {name}; the columns are {', '.join(schema.names)}"
-            raise InvalidArgument(f"--partition-by {field}: {problem}. --types can declare others")
+            advice = "Repeat the option for each column" if "," in name else "--types can declare others"
+            raise InvalidArgument(f"--partition-by {field}: {problem}. {advice}")
         kind = schema.field(name).type
         if field.is_by_day and not any(test(kind) for test in BY_DAY):
             raise InvalidArgument(f"--partition-by {field}: {name} has the type {kind}; declare it with --types {name}=timestamp")

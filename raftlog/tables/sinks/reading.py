@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import NamedTuple
 
 import numpy as np
 import pyarrow as pa
 
-from raftlog.client.errors import ClientError
+from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.records.codec import Part, SchemaId
 from raftlog.records.conversion import PARTS, subject_of
 from raftlog.records.registry import SchemaRegistry
@@ -21,6 +21,7 @@ from ..formats.evolution import Renaming
 from ..formats.misfits import Misfit
 from ..formats.places import covers
 from ..formats.types import UNKNOWN
+from ..misspellings import misspellings
 from ..origin import Origin, binary_format
 from ..sampling import Survey
 from ..scan import Topic
@@ -80,13 +81,14 @@ class LayoutReader:
         option = as_option if part == "value" else option_for_keys(as_option)
         return Decoder(origin, fields.type, is_whole=fields.is_whole, declared=frozenset(fields.declared), option=option)
 
-    def first_layout(self, sample: Iterable[pa.RecordBatch], wanted: Wanted) -> Layout | None:
+    def first_layout(self, sample: Iterable[pa.RecordBatch], wanted: Wanted, warn: Callable[[str], None]) -> Layout | None:
         """Return the layout of a new table, or None if there is no record to choose it by."""
         declared = wanted.resolve(self.find_registry)
         surveys = self._surveys(Layout(), sample, declared)
         if surveys is None:
             return None
         keys, values = (Fields().grown(survey, joins_names=self._store.JOINS_NAMES) for survey in surveys)
+        self.check_names(declared, values, warn)
         return Layout(keys, values, may_widen=True).declaring(declared)
 
     def growth(self, raw: pa.RecordBatch, rows: pa.RecordBatch) -> Growth | None:
@@ -105,6 +107,14 @@ class LayoutReader:
         if versions != self._versions:
             self.use(self.layout)
         return self._growth(telling, *surveys)
+
+    def check_names(self, declared: Declared, values: Fields, warn: Callable[[str], None]) -> None:
+        """A misspelt declaration would add a column for good, and leave the intended one as it is. Raises InvalidArgument."""
+        for each in misspellings(declared.of_values().columns, values.type):
+            problem = f"{self._store.place}: a type is declared for {each.declared}"
+            if each.differs_only_in_case:
+                raise InvalidArgument(f"{problem}, but the field is named {each.found}")
+            warn(f"{problem}, which becomes a new column beside {each.found}; check the spelling")
 
     def _first_with_schemas(self, raw: pa.RecordBatch) -> pa.RecordBatch:
         """A survey asks for the versions of a subject only if a record names a schema."""

@@ -325,8 +325,9 @@ class Sink:
                 problem = f"{self._store.place} was set back, and lacks {self._repaired_count - state.repaired_count} repaired records"
                 self._lose(f"{problem}; they are bad records again if {self.errors.place} is set back as far")
             if self._options.partition_by not in ((), state.layout.partition_by):
-                made = " and ".join(map(str, state.layout.partition_by)) or "nothing"
-                raise InvalidArgument(f"the sink has partitioned {self._store.place} by {made}; --partition-by can't change an existing table")
+                fields = " and ".join(map(str, state.layout.partition_by))
+                made = f"is partitioned by {fields}" if fields else "was created without partitions"
+                raise InvalidArgument(f"{self._store.place} {made}; --partition-by can't change an existing table, so leave it out or fill a new one")
             self._offsets = dict(state.offsets) or self._starts()
             self._truncations.begin(state)
             self._is_compared = False
@@ -366,9 +367,12 @@ class Sink:
 
     def _create(self, scanner: Scanner) -> bool:
         """Create the table with the columns for a sample. Return False if there is no record to choose them by."""
-        layout = self._reader.first_layout(sample_of(scanner, self._topic.offsets, SAMPLE_DEFAULT), self._options.types)
+        sample = sample_of(scanner, self._topic.offsets, SAMPLE_DEFAULT)
+        layout = self._reader.first_layout(sample, self._options.types, self._events.warn)
         if layout is None:
             return False
+        if self._options.repairs:
+            self._events.warn(f"{self._store.place} does not exist, so it has no bad records to repair; creating a new table")
         self._offsets = self._starts()
         self._columns.create(layout._replace(partition_by=self._options.partition_by))
         self._is_declared = True
