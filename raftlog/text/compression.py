@@ -9,7 +9,7 @@ from typing import Any, BinaryIO, Final
 from raftlog.system.files import can_seek
 
 from .decoding import NotText, lines_of
-from .file_kinds import BZIP2, GZIP, LZ4, XZ, ZIP, ZSTD, kind_of
+from .file_kinds import ARROW, AVRO, BZIP2, GZIP, LZ4, PARQUET, XZ, ZIP, ZSTD, kind_of
 
 READABLE: Final = "gzip, zstd, xz, bzip2, lz4 and zip"
 KINDS: Final = (GZIP, ZSTD, XZ, BZIP2, LZ4, ZIP)
@@ -23,6 +23,8 @@ def lines_in(source: BinaryIO, name: str, *, encoding: str | None = None) -> Ite
 
 
 def _decompressed(source: BinaryIO, name: str, kind: str, encoding: str | None) -> Iterator[bytes]:
+    if kind in (PARQUET, AVRO, ARROW):
+        raise NotText(f"{name} is {kind}, not text; `raftlog produce --file` reads it from a file, but not from a pipe")
     if kind not in KINDS:
         raise NotText(f"{name} is {kind}, not text; compressed text may be {READABLE}")
     import lzma

@@ -102,6 +102,11 @@ def test_statements_come_from_a_file_or_the_input(tmp_path: Path) -> None:
     assert split_statements("select 1; select 'a;\n") == (["select 1"], " select 'a;\n")
 
 
+def test_a_script_in_place_of_the_query_names_the_option(tmp_path: Path) -> None:
+    (tmp_path / "report.sql").write_text("select 1", encoding="utf-8")
+    assert "raftlog sql --file" in run("sql", tmp_path / "report.sql", status=2)[1]
+
+
 def test_topics_and_columns_are_completed() -> None:
     completer = Completer(lambda: ["orders", "shop.cities", "shoes"], lambda topic: ["quantity", "unit price"] if topic == "orders" else ["land"])
     assert completer.matches("or", before="select * from ", after="") == ["orders"]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import sys
 from collections.abc import Callable
 from contextlib import nullcontext
@@ -18,6 +19,7 @@ from raftlog.records.input import lines_from, opened
 from raftlog.records.reader import Events
 from raftlog.tables import SAMPLE_DEFAULT
 from raftlog.text.decoding import NotText
+from raftlog.text.shell import shell_command
 
 from ...command import CommandSession, command
 from ...terminal.output import print_error
@@ -74,6 +76,8 @@ def sql(
         raise InvalidArgument(f"--format {form} and {'--json' if output is None else '--output'} exclude each other")
     if query is not None and file is not None:
         raise InvalidArgument("a query and --file exclude each other")
+    if query is not None and query.endswith(".sql") and os.path.isfile(query):
+        raise InvalidArgument(f"{query} is a file; run its statements with: {shell_command('raftlog', 'sql', '--file', query)}")
     with needed_for("raftlog sql", extra="tables"):
         from raftlog.tables import files
         from raftlog.tables.client import TableClient
