@@ -48,7 +48,8 @@ class OccasionalWork:
 
     async def settled(self) -> None:
         """Return when nothing is left to do."""
-        while self._task is not None:
+        # A task that is cancelled before its first step does not clear `_task`.
+        while self._task is not None and not self._task.done():
             await asyncio.wait([self._task])
 
     def abandon(self) -> None:
