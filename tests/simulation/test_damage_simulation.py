@@ -14,6 +14,7 @@ pytestmark = pytest.mark.usefixtures("quiet")
 
 FAULTS_UNTIL_S = 12.0
 PLANTED = [name for name, planted in MUTANTS.items() if planted.own_run in [scene.of_seed for scene in SCENES]]
+SLOWLY_CAUGHT = ("follower-takes-unverified-gaps",)  # Its run takes minutes.
 
 
 @pytest.mark.parametrize("seed", seeds(1, 21, short=1, long=8))
@@ -35,6 +36,6 @@ def test_a_scripted_run_ends_with_intact_replicas(scene: type[Scene], seed: int)
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("name", PLANTED)
+@pytest.mark.parametrize("name", [pytest.param(name, marks=[pytest.mark.soak] if name in SLOWLY_CAUGHT else []) for name in PLANTED])
 def test_a_planted_bug_of_the_repair_is_caught(name: str) -> None:
     assert hunt(MUTANTS[name], seeds_max=2), f"not detected: {MUTANTS[name].breaks}"

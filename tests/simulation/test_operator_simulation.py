@@ -26,7 +26,7 @@ print(simulate(3, faults_until_s={SHORT_S}).trace_hash)
 """
 
 
-@pytest.mark.parametrize("first", seeds(1, 1 + TESTS * RUNS, RUNS, short=1))
+@pytest.mark.parametrize("first", seeds(1, 1 + TESTS * RUNS, RUNS, short=1, long=10))
 def test_no_acknowledged_record_is_lost(first: int) -> None:
     for seed in range(first, first + RUNS):
         windows = seed == first + RUNS - 1

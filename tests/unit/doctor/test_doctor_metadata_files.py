@@ -82,7 +82,8 @@ def test_a_controller_that_waits_for_the_log_names_the_recovery(tmp_path: Path) 
     healing = Healing(OsFiles(), str(data / LOG), node_id=1, listed=VoterSet.of([1, 2, 3]), chance=random.Random(2), wall_ms=lambda: 5)
     at_once(healing.run(data_directory=str(data)))
     (found,) = findings(tmp_path)
-    assert "does not vote yet" in found.text and "damaged-log-5" in found.meaning
+    (kept,) = (data / LOG).glob("damaged-log-*")
+    assert "does not vote yet" in found.text and kept.name in found.meaning
     assert found.fixes[0].command.startswith("raftlog quorum recover")
 
 
