@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from raftlog.background import RESTART_PAUSE_MS, lasting
+from raftlog.background import RESTART_PAUSE_MS, OccasionalWork, lasting
 from raftlog.testing.simulation.virtual_time import run
 
 
@@ -39,5 +39,15 @@ def test_lasting_work_ends_with_a_fatal_error_and_when_it_is_cancelled() -> None
         counting.cancel()
         await asyncio.wait([counting])
         assert counting.cancelled()
+
+    run(main())
+
+
+def test_work_that_is_abandoned_before_it_begins_is_settled() -> None:
+    async def main() -> None:
+        work = OccasionalWork(lambda: pytest.fail("the work has begun"), "counting")
+        work.wake()
+        work.abandon()
+        await work.settled()
 
     run(main())
