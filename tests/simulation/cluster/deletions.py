@@ -141,8 +141,13 @@ class LogStarts:
             return
         for node_id in partition.isr:
             seen = self._seen.get(node_id)
-            if seen is not None and self._is_registered(node_id, seen[0]) and seen[2] < low_watermark:
-                self._report(f"a deletion of {NAME} up to {low_watermark} was acknowledged while node {node_id} still started at {seen[2]}")
+            if seen is None:
+                continue
+            process, log, last_seen = seen
+            # The start may have moved just before the disk failed, and `look` misses an offline log.
+            start_offset = max(last_seen, log.log_start_offset)
+            if self._is_registered(node_id, process) and start_offset < low_watermark:
+                self._report(f"a deletion of {NAME} up to {low_watermark} was acknowledged while node {node_id} still started at {start_offset}")
 
     def _is_registered(self, node_id: int, process: Node) -> bool:
         """True if the leader can know of this process. Without a quorum, a broker that has restarted does not get registered."""
