@@ -169,7 +169,24 @@ def test_a_start_that_fails_does_not_void_the_acceptance_of_the_metadata_directo
     asyncio.run(main())
 
 
-@pytest.mark.parametrize("damage", ["shortened", "copy without an inventory", "vanished, then a new disk"])
+def test_the_only_replica_leads_after_a_crash_and_closes_its_lost_end(tmp_path: Path) -> None:
+    one_disk = settings(tmp_path, log_dirs=f"{tmp_path}/a")
+
+    async def main() -> None:
+        async with running(one_disk) as node:
+            await create(node, "lost")
+            assert await produce(node, "lost", b"one") == 0
+        (tmp_path / "a" / ".kafka_cleanshutdown").unlink()
+        next((tmp_path / "a" / "lost-0").glob("*.log")).write_bytes(b"")
+        async with running(one_disk) as node:
+            assert await produce(node, "lost", b"two") == 1
+            (closed,) = node.logs.get(TopicPartition("lost", 0)).damage.ranges
+            assert (closed.start_offset, closed.end_offset) == (0, 1)
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("damage", ["copy without an inventory", "vanished, then a new disk"])
 def test_a_log_that_has_lost_records_does_not_lead_without_consent(tmp_path: Path, damage: str) -> None:
     both, disk = settings(tmp_path, log_dirs=f"{tmp_path}/a,{tmp_path}/b"), tmp_path / "b"
 
@@ -179,9 +196,7 @@ def test_a_log_that_has_lost_records_does_not_lead_without_consent(tmp_path: Pat
                 await create(node, topic)
                 assert await produce(node, topic, b"one") == 0
         (disk / ".kafka_cleanshutdown").unlink()
-        if damage == "shortened":
-            next((disk / "lost-0").glob("*.log")).write_bytes(b"")
-        elif damage == "copy without an inventory":
+        if damage == "copy without an inventory":
             (disk / "raftlog-directory.json").unlink()
         else:
             shutil.rmtree(disk / "lost-0")

@@ -15,7 +15,7 @@ from raftlog.ids import TopicPartition
 from raftlog.quorum.disk.sync_mark import MARK_FILE
 from raftlog.storage.segment import Segment
 from tests.simulation.cluster.damage import harms, stored
-from tests.simulation.cluster.damage.wounds import Wounds
+from tests.simulation.cluster.damage.wounds import Wound, Wounds
 from tests.simulation.cluster.fragile import FragileCluster
 from tests.simulation.cluster.planting import around
 
@@ -122,8 +122,21 @@ class DamageWatch:
         for wound in self._wounds.all:
             # An index is checked by its entries. Other files that are missing or cut may be valid.
             is_evident = wound.harm.kind in (harms.FLIP, harms.ZEROS, harms.UNREADABLE)
-            if is_evident and not wound.path.endswith((".index", ".timeindex")) and self._wounds.is_in_place(wound):
+            if (
+                is_evident
+                and not self._is_in_forgotten_epoch(wound)
+                and not wound.path.endswith((".index", ".timeindex"))
+                and self._wounds.is_in_place(wound)
+            ):
                 self._report(NOT_HEALED, f"{wound.path} still has its {wound.harm}")
+
+    def _is_in_forgotten_epoch(self, wound: Wound) -> bool:
+        """True for the leader epoch of deleted records. Nobody reads them, and the log no longer knows their epoch."""
+        node = self._cluster.nodes.get(wound.node_id)
+        if wound.harm.field != "leader epoch" or wound.name is None or node is None or node.logs is None:
+            return False
+        log = node.logs.get(wound.name)
+        return log is not None and all(batch.end_offset <= log.earliest_offset for batch in wound.batches)
 
     def _problems_of(self, node_id: int, name: TopicPartition) -> Iterator[str]:
         """Yield what is wrong with the segments of a replica. `Watch.check_end` compares the replicas."""
