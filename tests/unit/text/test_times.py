@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 import time
+from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta, timezone
 
 import pytest
@@ -14,11 +15,12 @@ NOON_MS = 1_769_860_800_000  # 2026-01-31T12:00:00Z
 
 
 @pytest.fixture(autouse=True, params=["UTC", "America/St_Johns"])
-def zone(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> str:
-    monkeypatch.setenv("TZ", request.param)
-    time.tzset()
-    request.addfinalizer(time.tzset)  # monkeypatch has restored the variable by then.
-    return request.param
+def zone(request: pytest.FixtureRequest) -> Iterator[str]:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("TZ", request.param)
+        time.tzset()
+        yield request.param
+    time.tzset()  # Only now is the variable restored. Later tests of this process need their zone.
 
 
 @pytest.mark.parametrize(
