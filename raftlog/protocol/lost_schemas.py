@@ -13,7 +13,7 @@ import msgspec
 from raftlog.protocol.batches import Record
 
 SKIPPED_IDS: Final = 10_000
-LOSS_PREFIX: Final = "_raftlog-loss-"  # Of the subject in the key.
+LOSS_PREFIX: Final = "_raftlog-loss-"  # The subject in the record's key begins with this.
 
 
 def loss_record(*, now_ms: int) -> Record:

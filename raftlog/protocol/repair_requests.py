@@ -24,7 +24,7 @@ class ReadReplicaRequest:
     partition_index: int = field(metadata={"kafka_type": "int32"})
     start_offset: int = field(metadata={"kafka_type": "int64"})
     end_offset: int = field(metadata={"kafka_type": "int64"})
-    # That of the sender. The replica's own may be old, if it can't fetch past the damage.
+    # The sender's high watermark. The receiver's may be old if it can't fetch past the damage.
     high_watermark: int = field(metadata={"kafka_type": "int64"})
     # The replica checks its copy now, up to its log end, and sends no records.
     is_check_only: bool = field(metadata={"kafka_type": "bool"})

@@ -169,7 +169,8 @@ class OffsetCheckpoints:
         self._files = files
         self._directory = directory
         self._tags = tags
-        self.read_tags: dict[str, Mapping[TopicPartition, str]] = {}  # Of each file that was read. Clear it when the logs are open.
+        # The tags that were read from each checkpoint file. Clear them when the logs are open.
+        self.read_tags: dict[str, Mapping[TopicPartition, str]] = {}
         self._mistagged: set[str] = set()  # These files are written again even if their offsets stay the same.
         self._written: dict[str, dict[TopicPartition, Offset]] = {}  # The content of each file.
         self.frozen: dict[TopicPartition, dict[str, Offset]] = {}  # See `freeze`. Remove a log from here to end that.

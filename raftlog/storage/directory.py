@@ -60,7 +60,8 @@ class LogDirectory(DirectoryCheckpoints):
         self.closed_in: BrokerEpoch = NO_BROKER_EPOCH  # The epoch of the broker that closed it cleanly before this start.
         self.shortened: list[TopicPartition] = []  # Logs that ended below their recovery points at the start.
         self.exchanged: list[TopicPartition] = []  # Logs whose recovery points were another topic's. Either may be the old one.
-        self.trusted_before: set[TopicPartition] = set()  # Those of them that were not doubtful before this start.
+        # The logs in `exchanged` that were not doubtful before this start.
+        self.trusted_before: set[TopicPartition] = set()
         self.was_closed_cleanly = False
         self.former_ends: dict[TopicPartition, Offset] = {}  # Where the shortened logs ended at least, if they were trusted then.
         self.on_damage: Callable[[TopicPartition], object] = lambda _name: None  # A log needs a repair.

@@ -37,7 +37,8 @@ class OtherCopies:
         self._partition = partition
         self._hosted = hosted
         self._reads = reads
-        self._head: Head | None = None  # Of the archive's copy, if the topic is not tiered.
+        # A topic that is not tiered has a copy in the archive. This is the head of that copy.
+        self._head: Head | None = None
         state = hosted.image.partition(partition.name)
         replicas = () if state is None else sorted(state.replicas, key=lambda node_id: node_id not in state.isr)
         self.node_ids = [node_id for node_id in replicas if node_id != hosted.node_id]

@@ -25,7 +25,9 @@ from raftlog.storage.manager import LogManager
 
 REQUEST_TIMEOUT_MS: Final = 5_000
 LOGS_PER_REQUEST_MAX: Final = 500  # They take 3 ms to encode.
-EPOCHS_MAX: Final = 8  # Of one log. A log has more only if its high watermark was lost.
+# A report names at most this many uncommitted epochs for each log.
+# A log has more only if its high watermark was lost.
+EPOCHS_MAX: Final = 8
 PARTITIONS_PER_SLICE: Final = 500  # Looked at in one turn of the event loop.
 PAUSE_MS_PER_PARTITION: Final = 0.05  # Between two rounds, so that they take a small share of the time with thousands of partitions.
 RETRY_PAUSE_MS: Final = 500

@@ -16,7 +16,8 @@ from .layout import Fields, column_of, refusals_of
 from .store import Store
 
 WHOLE_VALUE_COLUMN: Final = "_whole_value"  # It keeps the values without fields. A field may need the name `value`.
-FIRST_BYTES: Final = pa.array([b"{", b"\0", b"\1"])  # Those of a JSON object, and of the id of a schema.
+# A JSON object begins with "{". A value with the id of a schema begins with the byte 0 or 1.
+FIRST_BYTES: Final = pa.array([b"{", b"\0", b"\1"])
 
 
 def may_have_fields(raw: pa.RecordBatch) -> bool:
