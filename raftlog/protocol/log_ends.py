@@ -14,6 +14,7 @@ from uuid import UUID
 from raftlog.ids import NO_LEADER_EPOCH, NO_NODE, LeaderEpoch, NodeId, Offset
 
 REPORT_LOG_ENDS: Final = 32002
+NOT_REPORTED: Final = -1  # The high watermark in the report of an earlier release.
 DEBUGGING_REPLICA: Final = -2  # As the replica id of ListOffsets: followers answer, too.
 
 
@@ -55,6 +56,7 @@ class ReportedLog:
     is_doubtful: bool = field(metadata={"kafka_type": "bool"})
     # The epochs of the records above the high watermark. Earlier releases neither send nor read them.
     uncommitted_epochs: tuple[ReportedEpoch, ...] = field(metadata={"tag": 0}, default=())
+    high_watermark: int = field(metadata={"kafka_type": "int64", "tag": 1}, default=NOT_REPORTED)
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -141,6 +141,7 @@ class LogReports(OccasionalWork):
             "was_durable": partition.name in self._logs.standing.durable,
             "is_doubtful": partition.name in self._logs.standing.doubtful,
             "uncommitted_epochs": _uncommitted_epochs(partition),
+            "high_watermark": partition.high_watermark,
         }
 
 

@@ -7,8 +7,10 @@ Brokers report where their logs of such partitions end. The logs are compared by
 - all replicas have reported, and none of these has a doubtful log. Then no copy exists that has more committed records. A replica that left
   the ISR earlier counts, too: it may have on its disk what the others had only in memory.
 
-A replica that left the ISR earlier can't win if its log diverges from one of theirs. It may be a deposed leader: its last epoch is the
-newest, but the next leader has committed older records at the same offsets, and has written none of its own (figure 8 of the Raft paper).
+A replica that left the ISR earlier, or has a doubtful log, can win only if its log is known to
+continue theirs. It may be a deposed leader: its last epoch is the newest, but the next leader has
+committed older records at the same offsets, and has written none of its own (figure 8 of the Raft
+paper). If its report can't tell which is true, only a durable replica gives a proof.
 
 After the recovery of a quorum, to which the operator has consented, nobody knows who was in sync. `last_known_elr` then has all replicas
 that still have their disks, and all of them must report.
@@ -20,6 +22,7 @@ Source: KIP-966.
 
 from __future__ import annotations
 
+import enum
 from collections.abc import Iterable, Mapping
 from functools import partial
 from typing import Any, Final, NamedTuple, TypeAlias
@@ -32,11 +35,19 @@ from raftlog.core.metadata.features import LOG_REPORTS_FEATURE
 from raftlog.core.metadata.image import MetadataImage, Partition
 from raftlog.errors import ErrorCode
 from raftlog.ids import NO_LEADER_EPOCH, NO_NODE, BrokerEpoch, LeaderEpoch, NodeId, Offset, TopicId, TopicPartition
-from raftlog.protocol.log_ends import LogEnd, most_complete
+from raftlog.protocol.log_ends import NOT_REPORTED, LogEnd, most_complete
 
 PREFERRED: Final = 0  # The types of ElectLeaders.
 UNCLEAN: Final = 1
 EPOCHS_SKIPPED: Final = 1_000_000  # After the recovery of a quorum, each partition is without a leader in a multiple of this epoch.
+
+
+class Lineage(enum.Enum):
+    """How a log relates to that of a replica which was in sync."""
+
+    AGREES = enum.auto()  # Or it is behind, and loses the comparison anyway.
+    DIVERGES = enum.auto()
+    UNKNOWN = enum.auto()
 
 
 class Report(NamedTuple):
@@ -48,13 +59,21 @@ class Report(NamedTuple):
     was_durable: bool = False
     is_doubtful: bool = False
     uncommitted_epochs: tuple[tuple[LeaderEpoch, Offset], ...] = ()  # With their first offsets.
+    high_watermark: Offset = NOT_REPORTED
 
-    def diverges_from(self, other: LogEnd) -> bool:
-        """True if this log is known to have records that the other one contradicts."""
-        epochs = [epoch for epoch, start in self.uncommitted_epochs if start < other.end_offset]
-        if not epochs or NO_LEADER_EPOCH in (epochs[-1], other.last_epoch):
-            return False
-        return epochs[-1] != other.last_epoch
+    def lineage(self, in_sync: LogEnd) -> Lineage:
+        """Compare this log with that of a replica which was in sync."""
+        if in_sync.last_epoch == NO_LEADER_EPOCH or self.end.last_epoch <= in_sync.last_epoch:
+            return Lineage.AGREES
+        if self.high_watermark >= min(self.end.end_offset, in_sync.end_offset):
+            return Lineage.AGREES  # All its records at the offsets that both have are committed.
+        if self.end.end_offset <= in_sync.end_offset:
+            return Lineage.DIVERGES
+        epochs = [epoch for epoch, start in self.uncommitted_epochs if start < in_sync.end_offset]
+        if not epochs:
+            return Lineage.UNKNOWN
+        is_same = epochs[-1] in (in_sync.last_epoch, NO_LEADER_EPOCH)
+        return Lineage.AGREES if is_same else Lineage.DIVERGES
 
 
 Reports: TypeAlias = Mapping[tuple[TopicId, int], Mapping[NodeId, Report]]
@@ -97,7 +116,8 @@ class Candidates:
         Kafka: the others set aside what it lacks, which it could not do for them.
         """
         known = [node_id for node_id in self.able if node_id in self.reports]
-        ends = {node_id: self.reports[node_id].end for node_id in known if not self._is_stale(node_id, among=known)}
+        agreeing = [node_id for node_id in known if self._lineage(node_id, among=known) is Lineage.AGREES]
+        ends = {node_id: self.reports[node_id].end for node_id in agreeing}
         best = most_complete(ends)
         preferred = self.partition.preferred_leader
         if preferred in self._members and preferred in ends and ends[preferred] == ends[best] and not self.reports[preferred].is_doubtful:
@@ -109,22 +129,25 @@ class Candidates:
 
     def is_proven(self, winner: NodeId) -> bool:
         """True if no replica can have a committed record that `winner` lacks."""
-        if self._is_stale(winner, among=self.reports):
+        if self._lineage(winner, among=self.reports) is not Lineage.AGREES:
             return False
         if self._has_durable_proof(winner):
             return True
+        if any(self._lineage(node_id, among=self.reports) is Lineage.UNKNOWN for node_id in self.reports):
+            return False
         partition = self.partition
         needed = self._members if self._is_recovered else partition.replicas
         if partition.isr or partition.elr or not self._members or self.awaits_reports or any(node_id not in self.able for node_id in needed):
             return False
         return all(node_id in self._mute or not self.reports[node_id].is_doubtful for node_id in self._members)
 
-    def _is_stale(self, node_id: NodeId, *, among: Iterable[NodeId]) -> bool:
-        """True if a replica was out of sync, and diverges from one of these that was in sync."""
-        if node_id in self._members or node_id not in self.reports:
-            return False
-        in_sync = [self.reports[other] for other in among if other in self._members]
-        return any(self.reports[node_id].diverges_from(other.end) for other in in_sync if not other.is_doubtful)
+    def _lineage(self, node_id: NodeId, *, among: Iterable[NodeId]) -> Lineage:
+        """Compare a replica with the most complete of these that were in sync and still have their logs."""
+        if node_id not in self.reports or (self._is_recovered and node_id in self._members):
+            return Lineage.AGREES
+        members = [self.reports[other] for other in among if other in self._members]
+        ends = [report.end for report in members if not report.is_doubtful]
+        return self.reports[node_id].lineage(max(ends)) if ends else Lineage.AGREES
 
     def _has_durable_proof(self, winner: NodeId) -> bool:
         proofs = [report for node_id in self._members if (report := self.reports.get(node_id)) and report.was_durable and not report.is_doubtful]

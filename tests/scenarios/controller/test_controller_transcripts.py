@@ -213,10 +213,14 @@ class Transcript:
         self.world.are_logs_reported = True
 
     async def do_report(self, names, options):
-        """`report 1 t-0 log=EPOCH/END`, with `durable=yes`, `doubtful=yes` or `uncommitted=EPOCH/START,...`."""
+        """`report 1 t-0 log=EPOCH/END`, with `durable=yes`, `doubtful=yes` or `uncommitted=EPOCH/START,...`.
+
+        `committed=OFFSET` is the high watermark. An earlier release does not report it: that is -1.
+        """
         broker, (name, _, index) = self.world.brokers[int(names[0])], names[1].rpartition("-")
         topic, (last_epoch, end_offset) = self.world.image.topics[name], map(int, options["log"].split("/"))
-        epochs = [map(int, entry.split("/")) for entry in options.get("uncommitted", "").split(",") if entry]
+        epochs = [tuple(map(int, entry.split("/"))) for entry in options.get("uncommitted", "").split(",") if entry]
+        first_uncommitted = min((start for _, start in epochs), default=end_offset)
         log = fields(
             topic_id=topic.topic_id,
             partition_index=int(index),
@@ -226,6 +230,7 @@ class Transcript:
             was_durable="durable" in options,
             is_doubtful="doubtful" in options,
             uncommitted_epochs=[fields(epoch=epoch, start_offset=start) for epoch, start in epochs],
+            high_watermark=int(options.get("committed", first_uncommitted)),
         )
         code, _ = await self.world.ask(32002, fields(broker_id=broker.node_id, broker_epoch=broker.epoch, logs=(log,)))
         assert code is ErrorCode.none
