@@ -107,6 +107,33 @@ async def test_transactions_keep_their_outcome_without_their_markers(scene: Scen
     assert await scene.read() == right
 
 
+@pytest.mark.parametrize("first", [1, 2])
+@pytest.mark.parametrize("rolls", [False, True])
+@pytest.mark.parametrize("between", ["nothing", "same transaction", "next transaction"])
+@on_stage(nodes=2, **{"archive.exclude.topics": TOPIC})
+async def test_two_lost_commits_each_get_a_marker(scene: Scene, first: int, rolls: bool, between: str) -> None:
+    second = 3 - first
+    await scene.create(1, **LOCAL)
+    await write_transaction(scene, first, b"first")
+    await write_transaction(scene, second, b"second")
+    await end_transaction(scene, first, committed=True)
+    if between == "nothing":
+        await scene.write(1)
+    else:
+        await write_transaction(scene, first if between == "next transaction" else second, b"between")
+    if rolls:
+        scene.log().roll()
+    await end_transaction(scene, second, committed=True)
+    await scene.write(1)
+
+    await lose(scene, 2, 4)
+    await end_transaction(scene, first, committed=False)
+    await scene.move_to(2)  # This replica learns the outcomes from the batches alone.
+    assert not [state for _, state in scene.log().producers.all() if state.transaction_start is not None]
+    committed = [0, 1, 5] if between == "next transaction" else [0, 1, 3, 5]
+    assert [offset for offset, _ in await scene.read()] == committed
+
+
 @on_stage()
 async def test_a_topic_that_is_not_tiered_is_repaired_from_its_copy(scene: Scene) -> None:
     await scene.create(**LOCAL)

@@ -11,7 +11,6 @@ from collections.abc import AsyncGenerator, AsyncIterator, Iterator
 from contextlib import aclosing, suppress
 from typing import NamedTuple
 
-from raftlog.core.log.placeholders import is_missing
 from raftlog.core.log.producers import ProducerState, ProducerStates
 from raftlog.environment import Buffer
 from raftlog.errors import CorruptMessage, OffsetOutOfRange, UnsupportedForMessageFormat
@@ -66,14 +65,24 @@ class LostMarkers:
         return {each.last_offset: _Marker(each.producer_id, committed=False) for each in ending}
 
     async def _replay_to(self, end_offset: Offset) -> bool:
-        """Bring the producers up to an offset. Return False if a batch before it can't be read."""
-        producers, snapshot_offset = await self._log.snapshot_before(end_offset)
-        if snapshot_offset > self._next_offset:
-            self._producers, self._next_offset = producers, snapshot_offset
+        """Bring the producers up to an offset. Return False if a batch before it can't be read.
+
+        After the first range, the batches come before a snapshot. The snapshot has the original
+        markers, and those that were written again may have ended the transactions in another order.
+        """
+        if self._next_offset:
+            await self._replay_batches(end_offset)
+        if self._next_offset < end_offset:
+            producers, snapshot_offset = await self._log.snapshot_before(end_offset)
+            if snapshot_offset > self._next_offset:
+                self._producers, self._next_offset = producers, snapshot_offset
+            await self._replay_batches(end_offset)
+        return self._next_offset >= end_offset
+
+    async def _replay_batches(self, end_offset: Offset) -> None:
         async for header, batch in self._batches(range(self._next_offset, end_offset)):
             self._replay(header, batch)
             self._next_offset = header.end_offset
-        return self._next_offset >= end_offset
 
     def _replay(self, header: BatchHeader, batch: Buffer) -> None:
         if header.is_transactional:
@@ -88,24 +97,32 @@ class LostMarkers:
         if self._log.damage.replay_offset is not None:
             return []  # The outcomes were read from the damaged log, so they prove no commit.
         unended = set(self._committed())
-        lacking: list[ProducerId] = []
-        async with aclosing(self._markers_from(lost)) as markers:
-            while unended and (marker := await anext(markers, None)) is not None:
-                if marker.producer_id in unended and not marker.committed:
-                    lacking.append(marker.producer_id)
-                unended.discard(marker.producer_id)
-        return lacking + sorted(unended)
+        deadlines = self._next_uncommitted(unended, lost.start)
+        undecided = set(unended)
+        async with aclosing(self._batches(range(lost.stop, self._log.log_end_offset))) as batches:
+            while undecided and (found := await anext(batches, None)) is not None:
+                header, batch = found
+                if header.producer_id not in undecided or not header.is_transactional:
+                    continue
+                undecided.remove(header.producer_id)
+                marker = end_marker(header, batch)
+                is_abort = marker is not None and not marker.committed
+                if header.base_offset < deadlines[header.producer_id] and not is_abort:
+                    unended.remove(header.producer_id)  # The commit of that batch ends this transaction, too.
+        return sorted(unended, key=lambda producer_id: (deadlines[producer_id], producer_id))
 
-    async def _markers_from(self, lost: range) -> AsyncGenerator[_Marker, None]:
-        """Yield the markers up to the log's end, with the abort markers that are written again."""
-        for marker in self._aborts_in(lost).values():
-            yield marker
-        async for header, batch in self._batches(range(lost.stop, self._log.log_end_offset)):
-            if is_missing(header):
-                for marker in self._aborts_in(range(header.base_offset, header.end_offset)).values():
-                    yield marker
-            elif (found := end_marker(header, batch)) is not None:
-                yield _Marker(header.producer_id, found.committed)
+    def _next_uncommitted(self, producer_ids: set[ProducerId], offset: Offset) -> dict[ProducerId, Offset]:
+        """Return where each producer's next aborted or open transaction begins, or the log's end."""
+        log = self._log
+        starts = dict.fromkeys(producer_ids, log.log_end_offset)
+        for producer_id in producer_ids:
+            state = log.producers.get(producer_id)
+            if state is not None and state.transaction_start is not None:
+                starts[producer_id] = state.transaction_start
+        for aborted in log.segments.aborted_between(offset, log.log_end_offset) if starts else ():
+            if aborted.producer_id in starts:
+                starts[aborted.producer_id] = min(starts[aborted.producer_id], aborted.first_offset)
+        return starts
 
     def _committed(self) -> Iterator[ProducerId]:
         """Yield the producers whose open transaction was committed later."""
@@ -120,7 +137,7 @@ class LostMarkers:
             if not is_open and not is_aborted:
                 yield producer_id
 
-    async def _batches(self, offsets: range) -> AsyncIterator[tuple[BatchHeader, memoryview]]:
+    async def _batches(self, offsets: range) -> AsyncGenerator[tuple[BatchHeader, memoryview], None]:
         """Yield the batches of these offsets, up to the first one that can't be read."""
         offset = offsets.start
         with suppress(CorruptMessage, OffsetOutOfRange, UnsupportedForMessageFormat):
