@@ -119,28 +119,32 @@ def rebuild_topics(
     unlimited = {record.resource_name for record in configs} - set(_COMPACTED)
     image = with_records(image, [*configs, *_without_orphans(image)])
     tiered = [name for name in sorted(image.topics) if _has_lost_tiering(image, name, archived)]
-    image = with_records(image, list(map(_tiering_on, tiered)))
+    unlimited.update(name for name in tiered if _is_only_compacted(image, name))
+    image = with_records(image, [record for name in tiered for record in _tiering_on(image, name)])
     return Rebuilt(image, sorted(rebuilt), sorted(unlimited), tiered)
 
 
 def _has_lost_tiering(image: MetadataImage, name: TopicName, archived: Collection[TopicId]) -> bool:
     """Without tiering, the topic would begin at its first local record.
 
-    A setting that switches tiering off proves nothing: a lost change may have followed it.
+    A setting that switches tiering off, or compaction on, proves nothing: a lost change may have
+    followed it.
     """
-    configs = image.topic_configs(name)
-    is_tiered = configs.get(tiering.ENABLE, "").strip().lower() == "true"
-    is_compacted = "compact" in configs.get("cleanup.policy", "")
-    return image.topics[name].topic_id in archived and not is_tiered and not is_compacted
+    is_tiered = image.topic_configs(name).get(tiering.ENABLE, "").strip().lower() == "true"
+    return image.topics[name].topic_id in archived and not is_tiered
 
 
-def _tiering_on(name: TopicName) -> r.ConfigRecord:
-    return r.ConfigRecord(
-        resource_type=r.RESOURCE_TOPIC,
-        resource_name=name,
-        name=tiering.ENABLE,
-        value="true",
-    )
+def _is_only_compacted(image: MetadataImage, name: TopicName) -> bool:
+    return image.topic_configs(name).get("cleanup.policy") == "compact"
+
+
+def _tiering_on(image: MetadataImage, name: TopicName) -> Iterator[r.ConfigRecord]:
+    """Yield the settings of a tiered topic, which can't be compacted."""
+    wanted = {tiering.ENABLE: "true", "cleanup.policy": "delete"}
+    if _is_only_compacted(image, name):
+        wanted |= _NO_RETENTION  # Its own retention had no effect, and must not get one now.
+    for key, value in wanted.items():
+        yield r.ConfigRecord(resource_type=r.RESOURCE_TOPIC, resource_name=name, name=key, value=value)
 
 
 def _lost_partitions(found: list[StoredReplica], known: Collection[int], elsewhere: list[NodeId]) -> Iterator[r.PartitionRecord]:
@@ -168,7 +172,7 @@ def _protecting(image: MetadataImage, *, without_policy: Collection[TopicName]) 
     """Yield the settings that keep all records of a topic, unless it has its own."""
     for name in image.topics:
         wanted = dict(_NO_RETENTION)
-        if name in _COMPACTED or image.topic_configs(name).get("cleanup.policy") == "compact":
+        if name in _COMPACTED or _is_only_compacted(image, name):
             wanted = {"cleanup.policy": "compact"}
         elif name in without_policy:
             wanted["cleanup.policy"] = "delete"

@@ -14,6 +14,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from raftlog.config.node import Settings
+from raftlog.core.metadata.features import ARCHIVE_FEATURE
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.datadir.lost_topics import StoredReplica, rebuild_topics, stored_replicas, with_remote_segments
 from raftlog.environment import Files, Network
@@ -128,7 +129,8 @@ async def plan_recovery(nodes: Sequence[StoredNode], network: Network | None = N
     plan = Plan(found, node=node, log=log, voters=voters)
     if log.gaps:
         seen = {each.settings.node_id for each in nodes}
-        rebuilt = rebuild_topics(log.image, replicas, seen=seen, has_lost_snapshot=log.has_lost_snapshot, archived=_archived_topics(nodes))
+        archived = _archived_topics(nodes, log.image)
+        rebuilt = rebuild_topics(log.image, replicas, seen=seen, has_lost_snapshot=log.has_lost_snapshot, archived=archived)
         log = replace(log, image=rebuilt.image)
         plan = plan._replace(log=log, rebuilt_topics=rebuilt.topics, unlimited_topics=rebuilt.unlimited, tiered_topics=rebuilt.tiered)
     unknown, newer = _traces(replicas, log.image)
@@ -179,12 +181,14 @@ def stopped(node: StoredNode) -> Iterator[None]:
         yield
 
 
-def _archived_topics(nodes: Sequence[StoredNode]) -> set[TopicId]:
+def _archived_topics(nodes: Sequence[StoredNode], image: MetadataImage) -> set[TopicId]:
     """Return the topics that have remote segments. Raises StorageError."""
     found: set[TopicId] = set()
     for node in nodes:
-        # A broker that has given its archive up would not start with a tiered topic.
-        if node.settings.archive_url:
+        # A broker that has given its archive up would not start with a tiered topic. Its registration
+        # shows an archive that was named in a variable or an option, and not in its file.
+        broker = image.brokers.get(node.settings.node_id)
+        if node.settings.archive_url or broker is None or ARCHIVE_FEATURE in broker.features:
             found |= with_remote_segments(node.files, node.settings.log_dirs)
     return found
 

@@ -9,7 +9,7 @@ from typing import Final
 
 from raftlog.core.tiering.catalog import SNAPSHOT_FILE, Catalog
 from raftlog.environment import Files
-from raftlog.errors import CorruptMessage
+from raftlog.errors import CorruptMessage, StorageError
 from raftlog.ids import REMOTE_METADATA_TOPIC
 from raftlog.slices import at_once
 from raftlog.storage.segment_files import LOG_SUFFIX
@@ -24,7 +24,7 @@ def stored_catalog(files: Files, directories: Sequence[str]) -> Catalog:
     """
     snapshots = [Catalog()]
     for path in filter(files.exists, (f"{directory}/{SNAPSHOT_FILE}" for directory in directories)):
-        with suppress(ValueError):
+        with suppress(ValueError, StorageError):  # It is only a cache.
             snapshots.append(at_once(Catalog.from_snapshot(files.read(path))))
     catalog = max(snapshots, key=lambda each: each.record_count)
     for index, path in _segments(files, directories):

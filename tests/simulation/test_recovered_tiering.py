@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import copy
+
 import pytest
 
 from raftlog.core.metadata.image import MetadataImage
@@ -11,21 +13,25 @@ from tests.simulation.cluster.tiering.scenes import TOPIC, Scene, on_stage
 from tests.simulation.quorum.test_damaged_metadata import zero_batch_with
 
 
-@pytest.mark.parametrize("is_tiered_later", [False, True])
+@pytest.mark.parametrize("case", ["created", "tiered later", "compacted before", "archive in a variable"])
 @on_stage()
-async def test_a_topic_stays_tiered_if_the_log_has_lost_that(
-    scene: Scene,
-    is_tiered_later: bool,
-) -> None:
+async def test_a_topic_stays_tiered_if_the_log_has_lost_that(scene: Scene, case: str) -> None:
     cluster = scene.cluster
-    if is_tiered_later:
+    if case == "tiered later":
         await scene.create(remote_storage_enable="false")
         await scene.configure(remote_storage_enable="TRUE")
+    elif case == "compacted before":
+        await scene.create(remote_storage_enable="false", cleanup_policy="compact", retention_ms=1)
+        await scene.configure(remote_storage_enable="TRUE", cleanup_policy="delete", retention_ms=-1)
     else:
         await scene.create(remote_storage_enable="TRUE")
     await scene.write(7)
     await scene.until_remote()
-    node = StoredNode(cluster.nodes[1].settings, cluster.disks[1])
+    settings = cluster.nodes[1].settings
+    if case == "archive in a variable":  # The command reads only the node's file.
+        settings = copy.copy(settings)
+        object.__setattr__(settings, "archive_url", "")
+    node = StoredNode(settings, cluster.disks[1])
     await cluster.kill(1)
     zero_batch_with(cluster, 1, b"TRUE")
 
@@ -34,4 +40,7 @@ async def test_a_topic_stays_tiered_if_the_log_has_lost_that(
     recover(plan, now_ms=cluster.clocks[1].wall_ms())
     cluster.newest = MetadataImage()
     await scene.start(1)
+    config = scene.log().config
+    assert not config.compacts
+    assert config.retention_ms == -1
     assert await scene.read() == scene.written
