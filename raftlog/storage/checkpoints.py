@@ -13,7 +13,8 @@ import asyncio
 import json
 import logging
 import uuid
-from collections.abc import Callable, Container, Iterable, Mapping
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from functools import lru_cache
 from types import MappingProxyType
 from typing import Final, NamedTuple, TypeVar
@@ -173,6 +174,7 @@ class OffsetCheckpoints:
         self.read_tags: dict[str, Mapping[TopicPartition, str]] = {}
         self._mistagged: set[str] = set()  # These files are written again even if their offsets stay the same.
         self._written: dict[str, dict[TopicPartition, Offset]] = {}  # The content of each file.
+        self._pending: dict[int, dict[TopicPartition, Offset]] = {}  # See `pending`.
         self.frozen: dict[TopicPartition, dict[str, Offset]] = {}  # See `freeze`. Remove a log from here to end that.
         self.rebuilt: list[RebuiltFile] = []  # The repair reports them, and empties the list.
         self._writing = asyncio.Lock()  # If one file is written twice, the later write must win.
@@ -233,6 +235,18 @@ class OffsetCheckpoints:
         """Keep the offsets that the files have for a log, whatever is written later. A start then finds it as after a crash at this moment."""
         self.frozen[log] = {name: offsets[log] for name, offsets in self._written.items() if log in offsets}
 
+    @contextmanager
+    def pending(self, offsets: dict[TopicPartition, Offset]) -> Iterator[None]:
+        """Let `forget` also remove logs from these offsets, which wait to be written.
+
+        Otherwise a deleted log's offset would be written with the tag of the new log of its name.
+        """
+        self._pending[id(offsets)] = offsets
+        try:
+            yield
+        finally:
+            del self._pending[id(offsets)]
+
     async def write(self, name: str, offsets: Mapping[TopicPartition, Offset]) -> None:
         """Replace the content of a file if it is another. Raises StorageError."""
         async with self._writing:
@@ -261,6 +275,8 @@ class OffsetCheckpoints:
         This is rare: the topic came back before the files were written again. They are synced, since a torn one would
         keep the node from starting.
         """
+        for offsets in self._pending.values():
+            offsets.pop(topic_partition, None)
         for name, offsets in self._written.items():
             if topic_partition in offsets:
                 kept = {log: offset for log, offset in offsets.items() if log in known or log in self.frozen}

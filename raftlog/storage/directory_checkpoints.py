@@ -54,8 +54,9 @@ class DirectoryCheckpoints:
         async with self._checkpointing:
             await pause_if_many(len(self.logs))
             points = self.vanished | {name: log.flusher.recovery_point for name, log in self.logs.items()}
-            await self._write(checkpoints.SEGMENT_COUNTS, self._segment_counts(self._recovery_points))
-            await self._write(checkpoints.RECOVERY_POINTS, points)
+            with self._checkpoints.pending(points):
+                await self._write(checkpoints.SEGMENT_COUNTS, self._segment_counts(self._recovery_points))
+                await self._write(checkpoints.RECOVERY_POINTS, points)
             self._recovery_points = points
             await pause_if_many(len(self.logs))
             await self._write(checkpoints.SEGMENT_COUNTS, self._segment_counts(points))
@@ -88,7 +89,8 @@ class DirectoryCheckpoints:
         Unlike in Kafka's file, this includes logs that begin with a segment: a power loss may bring back the segments before it.
         """
         starts = {name: log.earliest_offset for name, log in self.logs.items() if log.earliest_offset > 0}
-        await self._write(checkpoints.LOG_STARTS, starts)
+        with self._checkpoints.pending(starts):
+            await self._write(checkpoints.LOG_STARTS, starts)
 
     async def checkpoint_topic_ids(self) -> None:
         """Write a copy of the topic ids. Only a start after a clean stop uses it, so a stop is early enough."""

@@ -92,6 +92,39 @@ def test_a_recreated_topic_does_not_inherit_checkpoints(tmp_path: Path) -> None:
     run(second())
 
 
+@pytest.mark.parametrize("file", [checkpoints.RECOVERY_POINTS, checkpoints.LOG_STARTS])
+def test_a_checkpoint_that_waits_for_its_turn_leaves_out_a_recreated_topic(tmp_path: Path, file: str) -> None:
+    """The old offsets would get the new topic's tag. After a crash they would hide its records."""
+
+    async def main() -> None:
+        async with opened(tmp_path) as manager:
+            (logs,) = manager.directories
+            await fill(manager)
+            await manager.logs[NAME].flush()
+            manager.logs[NAME].advance_log_start(20)
+            write = logs.checkpoint_log_starts if file == checkpoints.LOG_STARTS else logs.checkpoint_recovery_points
+            written = []
+            replace_later = logs._files.replace_later
+
+            async def watched(path: str, content: bytes) -> None:
+                if path.endswith(file):
+                    written.append(parse_offsets(content.decode()).get(NAME, 0))
+                await replace_later(path, content)
+
+            async with logs._checkpointing, logs._checkpoints._writing:
+                pass  # Earlier writes have ended.
+            async with logs._checkpoints._writing:
+                writing = asyncio.ensure_future(write())
+                await asyncio.sleep(0)
+                manager.delete(NAME)
+                manager.create(NAME, TopicId(int=9), CONFIG)
+                logs._files.replace_later = watched
+            await writing
+            assert not any(written)
+
+    run(main())
+
+
 def test_a_clean_restart(tmp_path: Path) -> None:
     async def first() -> tuple[bytes, uuid.UUID]:
         async with opened(tmp_path) as manager:
