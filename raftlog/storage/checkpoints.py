@@ -16,10 +16,11 @@ import uuid
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import lru_cache
+from itertools import repeat
 from types import MappingProxyType
 from typing import Final, NamedTuple, TypeVar
 
-from raftlog.core.log.checkpoint_text import as_white_space, format_lines, from_white_space, parse_checkpoint, tags_in, with_checksum
+from raftlog.core.log.checkpoint_text import as_white_space, entry_lines, format_lines, from_white_space, tags_in, with_checksum
 from raftlog.core.log.epochs import EpochCache
 from raftlog.environment import Buffer, Files
 from raftlog.errors import StorageError
@@ -123,18 +124,13 @@ def format_epochs(entries: Iterable[tuple[LeaderEpoch, Offset]], topic_id: Topic
 
 def topic_id_of_epochs(text: str) -> TopicId:
     """Return the id that a leader-epoch-checkpoint was written for, or NO_UUID."""
-    parse_checkpoint(text)
-    return _topic_id_in(text)
-
-
-def _topic_id_in(text: str) -> TopicId:
-    tags = tags_in(text, bits=TOPIC_ID_BITS)
+    tags = tags_in(entry_lines(text)[:1], bits=TOPIC_ID_BITS)
     return uuid.UUID(int=from_white_space(tags[0])) if tags and tags[0] else NO_UUID
 
 
 def parse_epochs(text: str, topic_id: TopicId) -> EpochCache:
     epochs = EpochCache.from_text(text)
-    if topic_id != NO_UUID and _topic_id_in(text) not in (topic_id, NO_UUID):
+    if topic_id != NO_UUID and topic_id_of_epochs(text) not in (topic_id, NO_UUID):
         raise ValueError(OF_ANOTHER_TOPIC)
     return epochs
 
@@ -145,7 +141,17 @@ def read_epochs(files: Files, path: str, topic_id: TopicId) -> EpochCache:
 
 
 def parse_offsets(text: str) -> dict[TopicPartition, Offset]:
-    return {TopicPartition(topic, int(partition)): int(offset) for topic, partition, offset in parse_checkpoint(text)}
+    return _offsets_in(text, entry_count=len(entry_lines(text)))
+
+
+def _offsets_in(text: str, *, entry_count: int) -> dict[TopicPartition, Offset]:
+    """Convert whole columns, and bypass the constructor of the names. That takes a third of the time."""
+    fields = text.split()[2:]
+    if len(fields) != 3 * entry_count:
+        raise ValueError("an entry does not have three fields")
+    pairs = zip(fields[0::3], map(int, fields[1::3]), strict=True)
+    names = map(tuple.__new__, repeat(TopicPartition), pairs)
+    return dict(zip(names, map(int, fields[2::3]), strict=True))
 
 
 class TaggedOffsets(NamedTuple):
@@ -156,8 +162,9 @@ class TaggedOffsets(NamedTuple):
 
     @classmethod
     def parse(cls, text: str) -> TaggedOffsets:
-        offsets = parse_offsets(text)
-        tags = tags_in(text, bits=TAG_BITS)
+        lines = entry_lines(text)
+        offsets = _offsets_in(text, entry_count=len(lines))
+        tags = tags_in(lines, bits=TAG_BITS)
         is_unique = len(tags) == len(offsets)  # Only somebody's edit names a log twice.
         return cls(offsets, dict(zip(offsets, tags, strict=True)) if is_unique else {})
 

@@ -135,11 +135,11 @@ class LogDirectory(DirectoryCheckpoints):
 
     async def _open_logs(self) -> None:
         clean = self.was_closed_cleanly = self._take_clean_mark()
-        recovery_points = dict(self._checkpoints.read(checkpoints.RECOVERY_POINTS))
-        log_starts = dict(self._checkpoints.read(checkpoints.LOG_STARTS))
-        self.high_watermarks.update(self._checkpoints.read(checkpoints.HIGH_WATERMARKS))
-        self.cleaned_offsets.update(self._checkpoints.read(checkpoints.CLEANED_OFFSETS))
-        counts = dict(self._checkpoints.read(checkpoints.SEGMENT_COUNTS))
+        recovery_points = await self._read_checkpoint(checkpoints.RECOVERY_POINTS)
+        log_starts = await self._read_checkpoint(checkpoints.LOG_STARTS)
+        self.high_watermarks.update(await self._read_checkpoint(checkpoints.HIGH_WATERMARKS))
+        self.cleaned_offsets.update(await self._read_checkpoint(checkpoints.CLEANED_OFFSETS))
+        counts = await self._read_checkpoint(checkpoints.SEGMENT_COUNTS)
         if clean and (self.inventory is None or self.closed_in not in (self.inventory.broker_epoch, NO_BROKER_EPOCH)):
             counts = {}  # Kafka or an earlier release has run since. A process that never registered has removed nothing.
         if not recovery_points:

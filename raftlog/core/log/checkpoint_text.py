@@ -45,9 +45,9 @@ def from_white_space(tag: str) -> int:
     return int(tag.translate(_SPACE_AS_BITS), 2)
 
 
-def tags_in(text: str, *, bits: int) -> list[str]:
-    """Return the tag of each entry of a valid checkpoint. It is empty if the entry has none of this size."""
-    endings = [line[len(line.rstrip(" \t")) :] for line in text.splitlines()[2:]]
+def tags_in(lines: Sequence[str], *, bits: int) -> list[str]:
+    """Return the tag of each of the `entry_lines`. It is empty if the entry has none of this size."""
+    endings = [line[len(line.rstrip()) :] for line in lines]
     if endings:
         endings[0] = endings[0][:-_CHECKSUM_CHARACTERS]
     return [ending if len(ending) == bits else "" for ending in endings]
@@ -64,7 +64,12 @@ def _require_checksum(text: str) -> None:
 
 
 def parse_checkpoint(text: str) -> list[list[str]]:
-    """Return the fields of each entry. As in Kafka, a file without content has no entries. Raises ValueError."""
+    """Return the fields of each entry. Raises ValueError."""
+    return [line.split() for line in entry_lines(text)]
+
+
+def entry_lines(text: str) -> list[str]:
+    """Return the line of each entry. As in Kafka, a file without content has none. Raises ValueError."""
     lines = text.splitlines()
     if not lines:
         return []
@@ -73,4 +78,4 @@ def parse_checkpoint(text: str) -> list[list[str]]:
     if not text.endswith("\n") and len(lines) > 2:
         raise ValueError("its last entry is cut off")
     _require_checksum(text)
-    return [line.split() for line in lines[2:]]
+    return lines[2:]
