@@ -107,6 +107,7 @@ class ApiKey(enum.IntEnum):
     RAFTLOG_READ_REPLICA = 32003  # Private, like the next two: see protocol/repair_requests.py.
     RAFTLOG_HAND_OVER = 32004
     RAFTLOG_SCRUB = 32005
+    RAFTLOG_PREVIEW_ELECTIONS = 32006  # Private: see protocol/election_preview.py.
     RAFTLOG_COMPARE_CLOCKS = 32010  # Private: see protocol/clocks.py.
 
 

@@ -11,12 +11,14 @@ from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, Refused
 from raftlog.codes import ApiKey, Code
 from raftlog.ids import NO_NODE, TopicPartition
+from raftlog.protocol.election_preview import VERSION
 from raftlog.protocol.log_ends import DEBUGGING_REPLICA, LogEnd, most_complete
 
 from .arguments import OnError, Partitions, choose, successes
 from .connected import Connected
 from .queries.offsets import LATEST
-from .queries.partitions import partitions_in, topics_with
+from .queries.partitions import grouped, partitions_in, topics_with
+from .queries.scrubs import running_brokers, scrub_report
 from .queries.topics import PREFERRED, UNCLEAN, elect_leaders
 
 
@@ -41,8 +43,10 @@ class ReplicaLog:
 class LeaderlessPartition:
     """A partition without a leader, with the logs of the replicas that answered.
 
-    `most_complete` is the broker with the best of these logs. If it is elected, records from `lost_from_offset` on are lost, if the
-    `unreachable` replicas have any. Both are None if no replica answered.
+    `most_complete` is the broker that an unclean election would elect. If the controller can't say
+    that, it is the one with the best of these logs, or None if no replica answered.
+    If it is elected, records from `lost_from_offset` on are lost, if other replicas have any.
+    That is None if this broker did not answer.
     """
 
     topic: str
@@ -81,7 +85,20 @@ class ElectionAdmin(Connected):
         for broker in metadata.brokers:
             for key, end in _log_ends(self._brokers, broker.node_id, [key for key, nodes in replicas.items() if broker.node_id in nodes]).items():
                 ends[key][broker.node_id] = end
-        return [_leaderless(key, nodes, {node: ends[key][node] for node in nodes if node in ends[key]}) for key, nodes in sorted(replicas.items())]
+        winners = _winners(self._brokers, list(replicas)) if replicas else {}
+        return [_leaderless(key, nodes, ends[key], winners.get(key)) for key, nodes in sorted(replicas.items())]
+
+
+def _winners(brokers: Brokers, partitions: Sequence[TopicPartition]) -> dict[TopicPartition, int]:
+    """Return the brokers that the controller would elect. The result is empty if it can't be asked."""
+    topics = [{"topic": topic, "partitions": numbers} for topic, numbers in grouped(partitions).items()]
+    with contextlib.suppress(ClientError):
+        for node_id in sorted(running_brokers(brokers)):
+            if scrub_report(brokers, node_id) is None:
+                continue  # Such a broker would close the connection at the private request.
+            answer = brokers.client(node_id).request_unadvertised(ApiKey.RAFTLOG_PREVIEW_ELECTIONS, VERSION, {"topic_partitions": topics})
+            return {TopicPartition(each.topic, each.partition_index): each.broker_id for each in answer.winners}
+    return {}
 
 
 def _log_ends(brokers: Brokers, node_id: int, partitions: Sequence[TopicPartition]) -> dict[TopicPartition, LogEnd]:
@@ -95,13 +112,14 @@ def _log_ends(brokers: Brokers, node_id: int, partitions: Sequence[TopicPartitio
     return {}
 
 
-def _leaderless(key: TopicPartition, replicas: Sequence[int], ends: Mapping[int, LogEnd]) -> LeaderlessPartition:
-    best = most_complete(ends)
+def _leaderless(key: TopicPartition, replicas: Sequence[int], answers: Mapping[int, LogEnd], winner: int | None) -> LeaderlessPartition:
+    ends = {node: answers[node] for node in replicas if node in answers}
+    best = most_complete(ends) if winner is None else winner
     return LeaderlessPartition(
         topic=key.topic,
         partition=key.partition,
         logs=tuple(ReplicaLog(broker=node, last_epoch=None if epoch < 0 else epoch, end_offset=end) for node, (epoch, end) in ends.items()),
         unreachable=tuple(node for node in replicas if node not in ends),
         most_complete=None if best == NO_NODE else best,
-        lost_from_offset=None if best == NO_NODE else ends[best].end_offset,
+        lost_from_offset=ends[best].end_offset if best in ends else None,
     )

@@ -15,7 +15,7 @@ from raftlog.controller.recovery import Recovery
 from raftlog.controller.timers import Timers
 from raftlog.core.controller import tokens
 from raftlog.core.controller.features import decide_first_records
-from raftlog.core.controller.recovery import decide_elect_leaders
+from raftlog.core.controller.recovery import UNCLEAN, decide_elect_leaders, preview_elections
 from raftlog.core.decision import Decision
 from raftlog.core.metadata import records as r
 from raftlog.core.metadata.features import bootstrap_records
@@ -113,8 +113,15 @@ class Controller:
 
     async def elect_leaders(self, request: Any) -> Reply:
         """Answer ElectLeaders. Raises as `Decisions.submit`."""
-        await self._recovery.wait_for_reports(request)
+        if request.election_type == UNCLEAN:
+            await self._recovery.wait_for_reports(request)
         reply: Reply = await self.submit(lambda image: decide_elect_leaders(image, request, settings=self._settings, reports=self._recovery.reports))
+        return reply
+
+    async def preview_elections(self, request: Any) -> Reply:
+        """Say whom an unclean election would elect. Raises as `Decisions.submit`."""
+        await self._recovery.wait_for_reports(request)
+        reply: Reply = await self.submit(lambda image: preview_elections(image, request, reports=self._recovery.reports))
         return reply
 
     async def close(self) -> None:

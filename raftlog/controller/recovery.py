@@ -12,7 +12,7 @@ from raftlog.config.node import Settings
 from raftlog.controller.decisions import Decisions
 from raftlog.controller.timers import Timers
 from raftlog.core.controller.brokers import check_broker_epoch
-from raftlog.core.controller.recovery import UNCLEAN, Candidates, Report, asked_partitions, decide_recoveries, is_restored, leaderless
+from raftlog.core.controller.recovery import Candidates, Report, asked_partitions, decide_recoveries, is_restored, leaderless
 from raftlog.core.decision import ITEMS_PER_STEP, Deciding, Decision
 from raftlog.core.metadata import records as r
 from raftlog.core.metadata.image import MetadataDelta, MetadataImage
@@ -78,9 +78,9 @@ class Recovery:
         return Decision(decision.records, {"error_code": ErrorCode.none})
 
     async def wait_for_reports(self, request: Any) -> None:
-        """Give running brokers the time to report on the partitions of an unclean ElectLeaders request."""
+        """Give running brokers the time to report on the partitions of an unclean election, or of its preview."""
         image = self._decisions.image
-        if image is None or request.election_type != UNCLEAN:
+        if image is None:
             return
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(REPORTS_WAIT_MS_MAX / 1000):

@@ -10,6 +10,7 @@ aside_report.py, archive_report.py, health_report.py    what a broker tells `raf
 repair_requests.py, scrub_report.py   our own requests that check and repair replicas; what a broker has found
 archive_questions.py    what the commands ask a broker about its archive
 log_ends.py       how the logs of replicas compare, and our own request that reports them
+election_preview.py    our own request that asks whom an unclean election would elect
 clocks.py         our own request with which nodes compare their clocks
 declarations.py   how to declare a record type of an internal topic
 structures.py, primitives.py    what all of these are made of

@@ -17,6 +17,7 @@ from kio.static.constants import EntityType
 from raftlog.codes import ApiKey
 from raftlog.protocol import repair_requests
 from raftlog.protocol.clocks import CompareClocksRequest, CompareClocksResponse
+from raftlog.protocol.election_preview import PreviewElectionsRequest, PreviewElectionsResponse
 from raftlog.protocol.log_ends import REPORT_LOG_ENDS, ReportLogEndsRequest, ReportLogEndsResponse
 from raftlog.protocol.schema_modules import schema_module
 
@@ -34,6 +35,7 @@ _VERSIONS: Final[Mapping[str, int]] = {
     "delete_groups": 3,
     "raftlog_compare_clocks": 0,
     "raftlog_report_log_ends": 0,
+    "raftlog_preview_elections": 0,
     "raftlog_read_replica": 0,
     "raftlog_hand_over": 0,
     "raftlog_scrub": 0,
@@ -47,6 +49,7 @@ _SCHEMAS: Final[Mapping[str, tuple[type, type]]] = {
     "api_versions": (ApiVersionsRequest5, ApiVersionsResponse),
     "raftlog_compare_clocks": (CompareClocksRequest, CompareClocksResponse),
     "raftlog_report_log_ends": (ReportLogEndsRequest, ReportLogEndsResponse),
+    "raftlog_preview_elections": (PreviewElectionsRequest, PreviewElectionsResponse),
     "raftlog_read_replica": (repair_requests.ReadReplicaRequest, repair_requests.ReadReplicaResponse),
     "raftlog_hand_over": (repair_requests.HandOverRequest, repair_requests.HandOverResponse),
     "raftlog_scrub": (repair_requests.ScrubRequest, repair_requests.ScrubResponse),
@@ -57,6 +60,7 @@ API_NAMES: Final[Mapping[int, str]] = {
     int(ApiKey.UNREGISTER_CONTROLLER): "unregister_controller",
     int(ApiKey.RAFTLOG_COMPARE_CLOCKS): "raftlog_compare_clocks",
     REPORT_LOG_ENDS: "raftlog_report_log_ends",
+    int(ApiKey.RAFTLOG_PREVIEW_ELECTIONS): "raftlog_preview_elections",
     int(ApiKey.RAFTLOG_READ_REPLICA): "raftlog_read_replica",
     int(ApiKey.RAFTLOG_HAND_OVER): "raftlog_hand_over",
     int(ApiKey.RAFTLOG_SCRUB): "raftlog_scrub",

@@ -74,7 +74,7 @@ def show(risks: Sequence[LeaderlessPartition], *, is_all: bool) -> None:
             ", ".join(f"{log.end_offset} on {log.broker}" for log in risk.logs) or "-",
             ",".join(map(str, risk.unreachable)) or "-",
             "-" if risk.most_complete is None else str(risk.most_complete),
-            "unknown" if risk.most_complete is None else f"records from offset {risk.lost_from_offset} on",
+            "unknown" if risk.lost_from_offset is None else f"records from offset {risk.lost_from_offset} on",
         )
         for risk in risks
     ]

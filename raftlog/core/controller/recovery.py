@@ -230,6 +230,22 @@ def decide_elect_leaders(image: MetadataImage, request: Any, *, settings: Settin
     return Decision(list(records.values()), {"error_code": ErrorCode.none, "replica_election_results": results})
 
 
+def preview_elections(image: MetadataImage, request: Any, *, reports: Reports) -> Deciding[r.MetadataRecord, dict[str, Any]]:
+    """Answer RaftlogPreviewElections with the replicas that an unclean election would elect now."""
+    winners = []
+    for topic, partition_ids in asked_partitions(image, request):
+        for partition_id in partition_ids:
+            yield
+            name = TopicPartition(topic, partition_id)
+            if not leaderless(image, name):
+                continue
+            candidates = Candidates(image, name, reports)
+            winner = NO_NODE if candidates.awaits_reports else candidates.best()
+            if winner != NO_NODE:
+                winners.append({"topic": topic, "partition_index": partition_id, "broker_id": winner})
+    return Decision((), {"error_code": ErrorCode.none, "winners": winners})
+
+
 def _elect_one(
     image: MetadataImage, settings: Settings, name: TopicPartition, kind: int, reports: Reports, records: dict[TopicPartition, r.MetadataRecord]
 ) -> tuple[ErrorCode, str | None]:

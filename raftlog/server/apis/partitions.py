@@ -24,6 +24,10 @@ class ElectionHandlers:
     def elect_leaders(self, context: RequestContext, request: Fields) -> Awaitable[Mapping[str, Any]]:
         return self._controller.elect_leaders(request)
 
+    @answers(Api(ApiKey.RAFTLOG_PREVIEW_ELECTIONS, (0, 0), needs=Operation.DESCRIBE, is_described=True, differs="Kafka does not have it."))
+    def preview_elections(self, context: RequestContext, request: Fields) -> Awaitable[Mapping[str, Any]]:
+        return self._controller.preview_elections(request)
+
     @answers(Api(ApiKey.RAFTLOG_REPORT_LOG_ENDS, (0, 0), needs=Operation.CLUSTER_ACTION, on=Listeners.CONTROLLER, differs="Kafka does not have it."))
     def report_log_ends(self, context: RequestContext, request: Fields) -> Awaitable[Mapping[str, Any]]:
         return self._controller.report_log_ends(request)

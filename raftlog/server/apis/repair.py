@@ -22,7 +22,7 @@ from raftlog.protocol.repair_requests import ScrubAction
 from raftlog.server.dispatch.api import Api, Charge, Listeners, answers
 
 PRIVATE: Final = "Kafka does not have it."
-UNADVERTISED: Final = (ApiKey.RAFTLOG_READ_REPLICA, ApiKey.RAFTLOG_SCRUB)
+UNADVERTISED: Final = (ApiKey.RAFTLOG_READ_REPLICA, ApiKey.RAFTLOG_SCRUB, ApiKey.RAFTLOG_PREVIEW_ELECTIONS)
 
 HAND_OVER: Final = Api(
     ApiKey.RAFTLOG_HAND_OVER,

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import pytest
 from command_line import CommandLine, produce, unique
@@ -77,7 +78,8 @@ def test_an_unclean_election_needs_its_option(raftlog_cluster_factory: Callable[
     cluster.wait_until(lambda: partition()["leader"] is None and partition()["offline"] == [1])
     outcome = cli.json("topics", "elect-leaders", "t", status=1)
     assert [item["partition"] for item in outcome["failed"]] == [0]
-    (risk,) = cli.json("topics", "elect-leaders", "t", "--unclean", "--dry-run")["at_risk"]
+    with mock.patch("raftlog.admin.elections.most_complete", side_effect=AssertionError("the controller was not asked")):
+        (risk,) = cli.json("topics", "elect-leaders", "t", "--unclean", "--dry-run")["at_risk"]
     assert (risk["most_complete"], risk["lost_from_offset"], risk["unreachable"], partition()["leader"]) == (2, 0, [1], None)
     shown = cli("topics", "elect-leaders", "t", "--unclean")
     assert "records from offset 0 on" in shown and shown.endswith("elected a leader for t-0\n")

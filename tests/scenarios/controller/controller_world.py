@@ -195,6 +195,8 @@ class World:
             return controller.register(request)
         if api_key == ApiKey.ELECT_LEADERS:
             return controller.elect_leaders(request)
+        if api_key == ApiKey.RAFTLOG_PREVIEW_ELECTIONS:
+            return controller.preview_elections(request)
         if api_key == ApiKey.RAFTLOG_REPORT_LOG_ENDS:
             return controller.report_log_ends(request)
         sender: Any = types.SimpleNamespace(principal=ANONYMOUS)

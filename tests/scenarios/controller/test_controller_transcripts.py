@@ -248,6 +248,16 @@ class Transcript:
 
         self._say_later("elect", self.world.ask(43, request), show)
 
+    async def do_preview(self, names, options):
+        """`preview t-0` asks whom an unclean election would elect."""
+        topic, _, index = names[0].rpartition("-")
+        request = fields(topic_partitions=(fields(topic=topic, partitions=(int(index),)),))
+
+        def show(reply):
+            return " ".join(str(winner["broker_id"]) for winner in reply["winners"]) or "nobody"
+
+        self._say_later("preview", self.world.ask(32006, request), show)
+
     async def do_config(self, names, options):
         configs = tuple(fields(name=name, value=value or None, config_operation=0 if value else 1) for name, value in options.items())
         resource = fields(resource_type=2, resource_name=names[0], configs=configs)
