@@ -8,6 +8,7 @@ histories.py     PURE which of several histories of a log counts
 segments.py      the remote segments of a log, whole or damaged
 heads.py         the heads of a log's copy
 sources.py       reads the batches of one object, also of a damaged one
+batch_headers.py PURE corrects a wrong offset or leader epoch in a damaged object
 unreadable.py    treats an object with a read error as damaged
 downloads.py     downloads a range of a log, around its holes
 plan.py          the logs of the new cluster

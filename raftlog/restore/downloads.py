@@ -14,7 +14,7 @@ from typing import BinaryIO, Final, NamedTuple
 
 from raftlog.core.log.epochs import EpochCache
 from raftlog.core.log.producers import ProducerStates
-from raftlog.core.tiering.objects import LOG
+from raftlog.core.tiering.objects import LOG, Manifest
 from raftlog.core.tiering.segments import RemoteName
 from raftlog.environment import ObjectStore
 from raftlog.errors import ObjectDamaged, ObjectMissing
@@ -102,7 +102,7 @@ class _Downloader:
         self._begun: list[tuple[int, Source]] = []
         self._source_count = 0
         self._failed: set[Source] = set()
-        self._changed: set[Source] = set()  # Those that have failed with a wrong checksum.
+        self._changed: dict[Source, Manifest] = {}  # Those that have failed with a wrong checksum.
         self._has_spares = False
 
     async def run(self) -> Download:
@@ -149,7 +149,7 @@ class _Downloader:
             except (ObjectMissing, ObjectDamaged) as error:
                 self._failed.add(source)
                 if isinstance(error, WrongChecksum):
-                    self._changed.add(source)
+                    self._changed[source] = error.manifest
                 self._result.problems.append(str(error))
                 return
         self._result.used.append(source)
@@ -163,7 +163,10 @@ class _Downloader:
         except (ObjectMissing, ObjectDamaged):
             return
         is_after_damage, first_offset = False, self._offset
-        batches = salvage_changed(content, source) if source in self._changed else salvage(content, source.size_bytes)
+        if source in self._changed:
+            batches = salvage_changed(content, self._changed[source])
+        else:
+            batches = salvage(content, source.size_bytes)
         for batch in batches:
             if batch is None or not self._is_of_log(batch.header, source):
                 is_after_damage = True

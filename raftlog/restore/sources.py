@@ -16,6 +16,7 @@ from raftlog.errors import CorruptMessage, ObjectDamaged, UnsupportedForMessageF
 from raftlog.ids import Offset
 from raftlog.protocol.batches import HEADER_BYTES, BatchHeader, parse_header, size_at, verify
 from raftlog.protocol.checksum import crc32c
+from raftlog.restore.batch_headers import corrected, spans_of, wrong_blocks
 from raftlog.storage.stores.limits import MANIFEST_BYTES_MAX, get_limited
 
 READ_BYTES: Final = 8 * BLOCK_BYTES
@@ -41,6 +42,10 @@ class Batch(NamedTuple):
 class WrongChecksum(ObjectDamaged):
     """The records of an object differ from what its manifest says."""
 
+    def __init__(self, message: str, manifest: Manifest) -> None:
+        super().__init__(message)
+        self.manifest = manifest
+
 
 async def read_whole(store: ObjectStore, key: str, size_bytes: int) -> AsyncIterator[list[Batch]]:
     """Yield all batches, several at a time. Raises ObjectMissing, and ObjectDamaged before it would yield a damaged one."""
@@ -53,7 +58,7 @@ async def read_whole(store: ObjectStore, key: str, size_bytes: int) -> AsyncIter
         end = min(start + READ_BYTES, size_bytes)
         content = memoryview(await store.get(key + LOG, start=start, end=end))
         if len(content) != end - start or not _matches(content, start, manifest):
-            raise WrongChecksum(f"{key}{LOG} is damaged between its bytes {start} and {end - 1}")
+            raise WrongChecksum(f"{key}{LOG} is damaged between its bytes {start} and {end - 1}", manifest)
         try:
             batches, rest = _split(rest + content)
         except (CorruptMessage, UnsupportedForMessageFormat) as error:
@@ -82,28 +87,41 @@ def _split(content: bytes) -> tuple[list[Batch], bytes]:
     return batches, content[position:]
 
 
-def salvage_changed(content: bytes, source: Source) -> Iterator[Batch | None]:
+def salvage_changed(content: bytes, manifest: Manifest) -> Iterator[Batch | None]:
     """Like `salvage`, for an object that is known to have a wrong byte.
 
-    If all batches have their checksums, that byte may be in an offset, which no checksum of a batch
-    covers. Then the order of the batches shows which one it is. A batch that has moved only within
-    a gap of compaction can't be told from the others, and is kept.
+    If all batches have their checksums, that byte is in an offset or a leader epoch, and is
+    corrected. If that fails, the order of the batches may show which ones are wrong.
     """
+    size_bytes = manifest.chunk_index.original_file_size
     try:
         batches, _ = _split(content)
     except (CorruptMessage, UnsupportedForMessageFormat):
         batches = []
-    if not batches or sum(len(batch.content) for batch in batches) != source.size_bytes:
-        yield from salvage(content, source.size_bytes)
+    if not batches or sum(len(batch.content) for batch in batches) != size_bytes:
+        yield from salvage(content, size_bytes)
         return
-    # The limits of the object take the place of a neighbour at each end.
-    spans = [
-        range(source.start_offset, source.start_offset),
-        *(range(batch.header.base_offset, batch.header.end_offset) for batch in batches),
-        range(source.end_offset, source.end_offset),
-    ]
+    content = corrected(content, [batch.header for batch in batches], manifest)
+    batches, _ = _split(content)
+    spans = spans_of([batch.header for batch in batches], manifest)
+    if _are_in_order(*spans):
+        blocks = [block.positions for block in wrong_blocks(content, manifest)]
+        yield from _without_movable(batches, spans, blocks)
+        return
     for place, batch in enumerate(batches, 1):
         yield batch if _is_confirmed(spans, place) else None
+
+
+def _without_movable(batches: Sequence[Batch], spans: Sequence[range], blocks: Sequence[range]) -> Iterator[Batch | None]:
+    """Yield None for each batch of a damaged block that has a gap beside it. It may have moved."""
+    position = 0
+    for place, batch in enumerate(batches):
+        before, own, after = spans[place : place + 3]
+        is_fixed = before.stop == own.start and own.stop == after.start
+        header_end = position + MAGIC_POSITION
+        is_suspect = any(block.start < header_end and position < block.stop for block in blocks)
+        yield None if is_suspect and not is_fixed else batch
+        position += len(batch.content)
 
 
 def _is_confirmed(spans: Sequence[range], place: int) -> bool:

@@ -20,6 +20,7 @@ from raftlog.errors import CoordinatorNotAvailable, ErrorCode
 from raftlog.ids import GROUP_METADATA_TOPIC, TopicPartition
 from raftlog.protocol.acls import Operation
 from raftlog.protocol.archive_questions import NOW
+from raftlog.protocol.batches import iterate_headers
 from raftlog.protocol.messages import ApiKey
 from raftlog.restore.groups import MovedGroup
 from raftlog.restore.topics import Selection
@@ -196,6 +197,35 @@ async def test_records_after_the_cut_do_not_compact_those_of_the_moment(scene: S
     await scene.until(lambda: before[-1].key not in scene.store.objects)
     restored, _ = await restore(scene.store, Selection(at="latest"))
     assert await numbers_in(restored, "table") == [0]
+
+
+@pytest.mark.parametrize("wrong_offset", [None, 1])
+@on_stage()
+async def test_a_group_in_a_gap_of_compaction_skips_no_input(scene: Scene, wrong_offset: int | None) -> None:
+    """The damage moves a batch from after the group's offset to before it."""
+    program = Program(scene)
+    await program.create("table", COMPACTED)
+    scene.store.set_fault(StoreFault.DOWN, only=lambda _, key: key.startswith(f"{COPIES}table-"))
+    for number, key in enumerate((b"a", b"b", b"b", b"b", b"b", b"c")):
+        await program.write("table", [(key, (b"%d" % number).ljust(900))])
+    await program.commit("stage", "table", 2)
+    await asyncio.sleep(8 * INTERVAL_S)
+    assert await numbers_in(scene, "table") == [0, 4, 5]
+    scene.store.set_fault(None)
+    await asyncio.sleep(2 * INTERVAL_S)
+    objects = scene.store.objects
+    (piece,) = (key for key in objects if "table-" in key and key.endswith(".log"))
+    if wrong_offset is not None:
+        content = bytearray(objects[piece])
+        positions = {header.base_offset: at for at, header in iterate_headers(objects[piece])}
+        position = positions[4]
+        content[position : position + 8] = wrong_offset.to_bytes(8)
+        objects[piece] = bytes(content)
+    restored, findings = await restore(scene.store, Selection())
+    reader = Program(restored)
+    assert (await reader.committed("stage", "table"), findings.losses) == (2, [])
+    records = await reader.read_all("table")
+    assert [(each.offset, int(each.value)) for each in records] == [(0, 0), (4, 4), (5, 5)]
 
 
 @KINDS

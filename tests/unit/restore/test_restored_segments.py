@@ -7,6 +7,7 @@ import json
 import os
 import tempfile
 from collections import Counter
+from itertools import product
 from pathlib import Path
 from uuid import UUID
 
@@ -15,7 +16,7 @@ import pytest
 from raftlog.core.log.checkpoint_text import format_checkpoint
 from raftlog.core.log.producers import ProducerStates
 from raftlog.core.tiering.moments import Cut, MomentId
-from raftlog.core.tiering.objects import INDEXES, LOG, MANIFEST, Indexes, encode_objects, key_of
+from raftlog.core.tiering.objects import BLOCK_BYTES, INDEXES, LOG, MANIFEST, Indexes, Manifest, encode_objects, key_of
 from raftlog.core.tiering.progress import Position
 from raftlog.core.tiering.segments import RemoteName, RemoteSegment
 from raftlog.errors import StoreError
@@ -26,7 +27,7 @@ from raftlog.restore.downloads import Downloads
 from raftlog.restore.metadata import NewTopic, numbers_after, place
 from raftlog.restore.partitions import Goal, Kind, RestoredPartition, choose
 from raftlog.restore.segments import SegmentReader
-from raftlog.restore.sources import Source, salvage, salvage_changed
+from raftlog.restore.sources import salvage, salvage_changed
 from raftlog.slices import at_once
 from raftlog.storage.stores.directory import DirectoryStore
 
@@ -195,7 +196,7 @@ def test_a_transaction_that_reaches_into_a_hole_is_aborted(tmp_path: Path) -> No
 
 @pytest.mark.parametrize("offset", [10, 11, 12, 13])
 @pytest.mark.parametrize("wrong_offset", [0, 9, 10, 12, 14, 2**40])
-def test_a_batch_with_a_wrong_offset_is_named_as_lost(tmp_path: Path, offset: int, wrong_offset: int) -> None:
+def test_a_wrong_offset_is_corrected_or_its_batch_is_named_as_lost(tmp_path: Path, offset: int, wrong_offset: int) -> None:
     put(tmp_path, 0, 10)
     path = put(tmp_path, 10, 14).with_suffix(LOG)
     put(tmp_path, 14, 20)
@@ -206,29 +207,68 @@ def test_a_batch_with_a_wrong_offset_is_named_as_lost(tmp_path: Path, offset: in
     found = read(tmp_path, goal=at_moment(0, 20), verifies=True)
     if wrong_offset == offset:
         assert (found.losses, downloaded(found)) == ([], [])
-    else:
+    elif wrong_offset < 2**32:
+        assert (found.losses, downloaded(found)) == ([], list(range(10, 20)))
+    else:  # Both halves of the offset are wrong.
         assert found.losses[0] == f"the archive lacks the offsets {offset} to {offset}"
         assert downloaded(found) == [each for each in range(10, 20) if each != offset]
+
+
+def compacted(offsets: list[int], value_bytes: int = 5) -> bytes:
+    batch = bytes(encode_batch([Record(0, 0, b"key", bytes(value_bytes))]))
+    return b"".join(numbered(batch, offset) for offset in offsets)
+
+
+def manifest_of(content: bytes, start: int, end: int) -> Manifest:
+    segment = RemoteSegment(bytes(16), start, end, len(content), 0, 0, ((0, start),))
+    starts = range(0, len(content), BLOCK_BYTES)
+    blocks = tuple(crc32c(content[each : each + BLOCK_BYTES]) for each in starts)
+    _, manifest = encode_objects(NAME, segment, Indexes(*[b""] * 5), blocks, broker_id=1)
+    return Manifest.parse(manifest)
+
+
+def salvaged(content: bytes, manifest: Manifest) -> bytes:
+    return b"".join(each.content for each in salvage_changed(content, manifest) if each)
 
 
 @pytest.mark.parametrize(
     ("offsets", "kept"),
     [
-        ([12, 15, 18, 21], [12, 15, 18, 21]),  # The wrong byte is in a leader epoch, for example.
-        ([2, 15, 18, 21], [15, 18, 21]),
-        ([12, 2**40, 18, 21], [12, 18, 21]),
-        ([12, 15, 11, 21], [12, 15, 21]),
-        ([12, 15, 18, 99], [12, 15, 18]),
-        ([12, 19, 18, 21], [12, 21]),  # Either of the two may be wrong.
-        ([12, 2, 18, 99], [12, 18]),
-        ([99, 98, 97, 96], []),
+        ([12, 13, 14, 18, 21], [12, 13, 14, 18, 21]),  # Only the first read was wrong.
+        ([12, 13, 14, 16, 21], [12, 13, 14, 18, 21]),
+        ([12, 13, 14, 15, 21], [12, 13, 14, 18, 21]),
+        ([12, 13, 14, 18, 24], [12, 13, 14, 18, 21]),
+        ([10, 13, 14, 18, 21], [12, 13, 14, 18, 21]),
+        ([12, 13, 14, 22, 21], [12, 13, 14, 18, 21]),
+        ([12, 13, 14, 2**40, 21], [12, 13, 14, 21]),
+        ([12, 13, 14, 16, 23], [13]),  # Nothing tells which of the others have moved.
+        ([12, 13, 2, 18, 99], [12, 13, 18]),
+        ([99, 97, 95, 93, 91], []),
     ],
 )
-def test_gaps_of_compaction_are_not_taken_for_wrong_offsets(offsets: list[int], kept: list[int]) -> None:
-    batch = bytes(encode_batch([Record(0, 0, b"key", b"value")]))
-    content = b"".join(numbered(batch, offset) for offset in offsets)
-    found = salvage_changed(content, Source("key", 10, 25, len(content), is_piece=True))
-    assert [each.header.base_offset for each in found if each is not None] == kept
+def test_no_batch_moves_within_a_gap_of_compaction(offsets: list[int], kept: list[int]) -> None:
+    manifest = manifest_of(compacted([12, 13, 14, 18, 21]), 10, 25)
+    assert salvaged(compacted(offsets), manifest) == compacted(kept)
+
+
+def test_each_wrong_bit_of_an_offset_or_a_leader_epoch_is_corrected() -> None:
+    whole = compacted([1000, 2000, 3000])
+    manifest = manifest_of(whole, 0, 5000)
+    for start in range(0, len(whole), len(whole) // 3):
+        for position, bit in product((*range(8), *range(12, 16)), range(8)):
+            content = bytearray(whole)
+            content[start + position] ^= 1 << bit
+            assert salvaged(bytes(content), manifest) == whole, (start, position, bit)
+
+
+@pytest.mark.parametrize("position", [BLOCK_BYTES - 1, BLOCK_BYTES])
+def test_an_offset_that_lies_in_two_blocks_is_corrected(position: int) -> None:
+    value_bytes = BLOCK_BYTES - 1000
+    value_bytes += BLOCK_BYTES - 7 - len(compacted([0], value_bytes))
+    whole = compacted([0], value_bytes) + compacted([1000, 2000])
+    content = bytearray(whole)
+    content[position] ^= 1
+    assert salvaged(bytes(content), manifest_of(whole, 0, 2001)) == whole
 
 
 def test_each_wrong_byte_costs_one_batch_at_most() -> None:
