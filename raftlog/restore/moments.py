@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import Final, Literal, TypeAlias
 
 from raftlog.client.errors import InvalidArgument
-from raftlog.core.tiering.moments import Moment, MomentId
+from raftlog.core.tiering.moments import Moment, MomentId, moments_up_to
 from raftlog.core.tiering.progress import Progress
 from raftlog.core.tiering.state import State, decode_state, state_stamp
 from raftlog.environment import ObjectStore
@@ -56,7 +56,18 @@ async def listed_moments(store: ObjectStore, at: At) -> list[MomentId]:
 
 
 def _up_to(moments: Sequence[MomentId], at: At) -> list[MomentId]:
-    return [each for each in moments if not isinstance(at, int) or each.time_ms <= at]
+    return moments_up_to(moments, at) if isinstance(at, int) else list(moments)
+
+
+def _passed_over(moments: Sequence[MomentId], at: At) -> list[str]:
+    """Name the moment that a time would choose if all clocks had been right, unless it does."""
+    if not isinstance(at, int):
+        return []
+    by_clock = [each for each in moments if each.time_ms <= at]
+    if not by_clock or by_clock[-1] in moments_up_to(moments, at):
+        return []
+    time = iso_time(by_clock[-1].time_ms)
+    return [f"the moment {time} was passed over: an earlier moment has a later time, so a clock was wrong. To restore it anyway, give --at {time}"]
 
 
 async def choose_basis(store: ObjectStore, at: At, reports: Sequence[Progress] = ()) -> Basis:
@@ -75,6 +86,7 @@ async def choose_basis(store: ObjectStore, at: At, reports: Sequence[Progress] =
         raise InvalidArgument(_no_such_moment(moments, at))
     if basis.moment is not None or basis.state.head.has_moments:
         basis.losses += (f"{loss}. The groups and deletions of that moment are lost" for loss in losses)
+    basis.notices += _passed_over(moments, at)
     return basis
 
 
@@ -124,7 +136,9 @@ async def _with_later_metadata(store: ObjectStore, found: Basis | None) -> Basis
 def _no_such_moment(moments: Sequence[MomentId], at: At) -> str:
     if not moments or not isinstance(at, int):
         return "the archive has no moment: it is new, or not all brokers of its cluster were upgraded. Restore without --at"
-    return f"the archive has no moment before {iso_time(at)}. The oldest is {iso_time(moments[0].time_ms)}; see --list"
+    oldest = f"The oldest is {iso_time(moments[0].time_ms)}; see --list"
+    text = f"the archive has no moment before {iso_time(at)}. {oldest}"
+    return ". Note that ".join([text, *_passed_over(moments, at)])
 
 
 def holder_notices(basis: Basis, reports: Sequence[Progress]) -> list[str]:

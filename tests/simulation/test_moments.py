@@ -29,6 +29,7 @@ from raftlog.server.broker_role import BrokerRole
 from raftlog.slices import at_once
 from raftlog.storage.archived_moments import give_up_moments, list_moments
 from raftlog.testing.simulation.memory_store import StoreFault
+from raftlog.text.display import iso_time
 from tests.simulation.cluster.groups import coordinator_of
 from tests.simulation.cluster.planting import around
 from tests.simulation.cluster.tiering.programs import COMPACTED, COPIED, TIERED, Program
@@ -276,6 +277,32 @@ async def test_a_moment_from_a_clock_that_was_ahead_is_given_up_in_its_turn(scen
     await asyncio.sleep(2 * INTERVAL_S)
     assert wrong.key in scene.store.objects
     await scene.until(lambda: wrong.key not in scene.store.objects)
+
+
+@pytest.mark.parametrize("behind_ms", [HOUR_MS // 2, 720 * HOUR_MS])
+@on_stage(archive_history_ms=HOUR_MS)
+async def test_a_moment_from_a_clock_that_was_behind_does_not_hide_the_one_before(scene: Scene, behind_ms: int) -> None:
+    async def offset_at(time_ms: int) -> tuple[int, str]:
+        restored, findings = await restore(scene.store, Selection(at=time_ms), read_only=True)
+        return await Program(restored).committed("stage", "work"), str(findings.notices)
+
+    program = await with_work(scene, COPIED)
+    clock = scene.cluster.clocks[1]
+    before_ms = clock.wall_ms()
+    earlier = await list_moments(scene.store.client())
+    clock.skew_ms = -behind_ms
+    await program.commit("stage", "work", 6)
+    await asyncio.sleep(2 * INTERVAL_S)
+    clock.skew_ms = 0
+    await asyncio.sleep(2 * INTERVAL_S)
+    *kept, wrong = await list_moments(scene.store.client())
+    assert kept == earlier and wrong.time_ms < earlier[0].time_ms
+    offset, notices = await offset_at(before_ms)
+    assert offset == 0 and f"give --at {iso_time(wrong.time_ms)}" in notices
+    offset, notices = await offset_at(wrong.time_ms)
+    assert offset == 6 and "passed over" not in notices
+    with pytest.raises(InvalidArgument, match=r"no moment before .* passed over"):
+        await offset_at(wrong.time_ms + 1)
 
 
 @on_stage(archive_history_ms=HOUR_MS)

@@ -91,15 +91,30 @@ def has_moments(image: MetadataImage) -> bool:
     return bool(brokers) and all(MOMENTS_FEATURE in broker.features for broker in brokers)
 
 
+def in_time_order(moments: Sequence[MomentId]) -> list[MomentId]:
+    """Return the moments whose time is not before that of an earlier one.
+
+    The time of another one can't be relied on: it may have been recorded much later than it says.
+    """
+    found: list[MomentId] = []
+    for moment in moments:
+        if not found or found[-1].time_ms <= moment.time_ms:
+            found.append(moment)
+    return found
+
+
+def moments_up_to(moments: Sequence[MomentId], time_ms: int) -> list[MomentId]:
+    """Return the moments that are known to be no later than a time, and those with exactly it."""
+    reliable = set(in_time_order(moments))
+    return [moment for moment in moments if moment.time_ms == time_ms or (moment.time_ms < time_ms and moment in reliable)]
+
+
 def moments_before(moments: Sequence[MomentId], time_ms: int, *, now_ms: int | None = None) -> list[MomentId]:
     """Return the oldest moments, as far as no restore to `time_ms` or a later time needs them. That is never the newest one.
 
-    A moment with a time after `now_ms` was recorded by a wrong clock. It goes when a later one is old enough.
+    A moment with a time after `now_ms`, or before that of an earlier one, was recorded by a wrong
+    clock. It goes when a later one is old enough.
     """
-    count = 0
-    for place, moment in enumerate(moments[1:], 1):
-        if moment.time_ms <= time_ms:
-            count = place
-        elif now_ms is None or moment.time_ms <= now_ms:
-            break
-    return list(moments[:count])
+    past = [moment for moment in moments if now_ms is None or moment.time_ms <= now_ms]
+    old = [moment for moment in in_time_order(past) if moment.time_ms <= time_ms]
+    return list(moments[: moments.index(old[-1])]) if old else []
