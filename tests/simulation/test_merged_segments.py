@@ -9,11 +9,14 @@ from unittest import mock
 import pytest
 
 from raftlog.broker.tiering.merges import Merges
+from raftlog.core.metadata.features import MOMENTS_FEATURE
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.core.tiering.merging import is_merged
 from raftlog.core.tiering.objects import LOG, key_of
 from raftlog.core.tiering.segments import RemotePartition, RemoteSegment
+from raftlog.server.broker_role import BrokerRole
 from raftlog.testing.simulation.memory_store import StoreFault
+from tests.simulation.cluster.planting import around
 from tests.simulation.cluster.tiering.scenes import BATCH_BYTES, T0, TOPIC, Scene, on_stage
 from tests.simulation.test_archive_histories import backup_of, records_of
 
@@ -67,6 +70,24 @@ async def test_merged_segments_serve_consumers_restores_and_new_replicas(scene: 
     assert len(merged_of(scene)[0].epochs) == 2 and scene.log().log_start_offset >= 6
     await check_records(scene)
     await scene.move_to(3)
+    await check_records(scene)
+
+
+@on_stage(2)
+async def test_merging_waits_until_all_brokers_are_upgraded(scene: Scene) -> None:
+    def earlier(right, role):
+        return {name: levels for name, levels in right(role).items() if name != MOMENTS_FEATURE}
+
+    await scene.create(1, **SLOW)
+    await scene.cluster.stop(2)
+    with around(BrokerRole, "_features", earlier):
+        await scene.start(2)
+    await trickle(scene, 7)
+    await asyncio.sleep(2 * GRACE_S)
+    assert ranges_of(scene) == [(offset, offset + 1) for offset in range(7)]
+    await scene.cluster.stop(2)
+    await scene.start(2)
+    await until_tidy(scene, [(0, 1), (1, 6), (6, 7)])
     await check_records(scene)
 
 

@@ -48,10 +48,15 @@ class Merges:
         return state.searched != self._basis(tier)
 
     def _state_of(self, tier: Tier) -> MergeState | None:
-        """Return None unless this broker leads the partition, and uploads its segments."""
+        """Return None unless this broker leads the partition, and may merge its segments.
+
+        Brokers of earlier releases do not expect that segments are replaced. Merging came with
+        the moments, so it waits until all brokers record those.
+        """
         leading, config = tier.partition.leading, tier.partition.log.config
         is_uploaded = config.remote_storage_enable and not config.remote_log_copy_disable
-        if leading is None or not is_uploaded or self._archive.settings.archive_read_only:
+        may_merge = self._archive.history.is_on and not self._archive.settings.archive_read_only
+        if leading is None or not is_uploaded or not may_merge:
             tier.merging = None
         elif tier.merging is None or tier.merging.leading is not leading:
             tier.merging = MergeState(leading)
