@@ -235,7 +235,7 @@ class _Restorer:
     def _look(self, surveyor: Surveyor, remote_metadata: NewTopic | None, generation: int) -> tuple[Survey, Plan]:
         """Read the archive, and raise an error if it can't be restored as the options ask."""
         survey = self._run(surveyor.survey())
-        if survey.losses:  # A listing may lack an object that a running cluster has written during it.
+        if survey.losses or survey.damaged_moments:  # A listing may lack an object that a running cluster has written during it.
             survey = self._run(surveyor.survey())
         survey.outdated.extend(self._link_losses)
         if (losses := survey.losses) and not self._options.accept_loss and not self._options.dry_run:

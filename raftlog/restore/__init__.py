@@ -11,6 +11,8 @@ sources.py       reads the batches of one object, also of a damaged one
 batch_headers.py PURE corrects a wrong offset or leader epoch in a damaged object
 unreadable.py    treats an object with a read error as damaged
 downloads.py     downloads a range of a log, around its holes
+verification.py  checks all moments for --verify
+workers.py       works on several partitions at a time
 plan.py          the logs of the new cluster
 groups.py        PURE fresh logs for groups
 rewinds.py       PURE without a moment: moves groups back that would skip input

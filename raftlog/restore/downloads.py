@@ -6,7 +6,7 @@ Each offset comes from the first source that has it whole. Where none has, the l
 from __future__ import annotations
 
 import struct
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Container, Iterable, Iterator, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -60,6 +60,7 @@ class Download:
     producers: ProducerStates
     ages: list[Age] = field(default_factory=list)
     used: list[Source] = field(default_factory=list)
+    whole_keys: set[str] = field(default_factory=set)  # These objects were read without damage.
     holes: list[range] = field(default_factory=list)  # The last one may begin at `end_offset`.
     aborted_count: int = 0  # The transactions that were open at a hole.
     problems: list[str] = field(default_factory=list)
@@ -75,6 +76,7 @@ class Downloads:
         self._store = store
         self._folder = folder
         self._done: dict[RemoteName, tuple[object, Download]] = {}
+        self._whole: set[str] = set()  # These objects were read without damage.
 
     async def get(self, name: RemoteName, wanted: Wanted, *, is_kept: bool) -> Download:
         """Return the batches of a range. Unless it `is_kept`, they are only checked. Raises StoreError, OSError."""
@@ -85,16 +87,25 @@ class Downloads:
             with path.open("wb") as file:
                 download = await _Downloader(self._store, wanted, path, file if is_kept else None).run()
         self._done[name] = (request, download)
+        self._whole |= download.whole_keys
+        return download
+
+    async def check(self, wanted: Wanted) -> Download:
+        """Return only the holes and the problems of a range. Raises StoreError."""
+        downloader = _Downloader(self._store, wanted, self._folder, None, skipped=self._whole)
+        download = await downloader.run()
+        self._whole |= download.whole_keys
         return download
 
 
 class _Downloader:
-    def __init__(self, store: ObjectStore, wanted: Wanted, path: Path, file: BinaryIO | None) -> None:
+    def __init__(self, store: ObjectStore, wanted: Wanted, path: Path, file: BinaryIO | None, *, skipped: Container[str] = ()) -> None:
         producers = ProducerStates() if wanted.after is None else wanted.after.producers()
         self._result = Download(path=path, first_offset=wanted.start_offset, end_offset=wanted.start_offset, producers=producers)
         self._store = store
         self._wanted = wanted
         self._file = file
+        self._skipped = skipped  # These objects count as whole without a read.
         self._offset = wanted.start_offset  # All before it is written, or is a hole.
         self._ages: dict[int, Age] = {}
         self._last_epoch = NO_LEADER_EPOCH if wanted.after is None else wanted.after.epochs.latest_epoch
@@ -141,7 +152,7 @@ class _Downloader:
 
     async def _read(self, source: Source) -> None:
         end_offset = min(source.end_offset, self._wanted.end_offset)
-        if source.key is not None and source.size_bytes is not None:
+        if source.key is not None and source.size_bytes is not None and source.key not in self._skipped:
             try:
                 async with aclosing(read_whole(self._store, source.key, source.size_bytes)) as parts:  # type: ignore[type-var]
                     async for batches in parts:
@@ -152,6 +163,7 @@ class _Downloader:
                     self._changed[source] = error.manifest
                 self._result.problems.append(str(error))
                 return
+            self._result.whole_keys.add(source.key)
         self._result.used.append(source)
         self._reach(end_offset)
 

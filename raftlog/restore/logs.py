@@ -17,7 +17,7 @@ from raftlog.protocol.batches import EPOCH_END, parse_header, patch
 from raftlog.restore.metadata import NewTopic
 from raftlog.restore.partitions import RestoredPartition
 from raftlog.restore.plan import NewLog
-from raftlog.restore.survey import PARTITIONS_AT_ONCE, for_each
+from raftlog.restore.workers import PARTITIONS_AT_ONCE, for_each
 from raftlog.slices import at_once
 from raftlog.storage import checkpoints
 from raftlog.storage.files import OsFiles

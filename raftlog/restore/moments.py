@@ -22,7 +22,6 @@ NO_MOMENT: Final = (
     "the archive has no moment: it is new, or a broker of an earlier release or of Apache Kafka was in its cluster. Groups may be ahead of "
     "their programs' output, and purged input may have no output. Reset the groups to before `complete until`"
 )
-OTHER_MOMENTS: Final = "the records that only other moments need were not verified. Check such a moment with --at"
 
 At: TypeAlias = int | Literal["latest"] | None
 """A time in milliseconds, or the newest moment, at which all partitions are cut. None: the newest moment, and all later records."""

@@ -38,6 +38,7 @@ class Kind(NamedTuple):
     is_excluded: bool
     is_kept: bool  # False if its downloads are only checked.
     tombstones_ms: int | None = None  # `delete.retention.ms`, if it is compacted.
+    is_only_checked: bool = False  # Only its losses matter, so no whole object is read twice.
 
 
 class Goal(NamedTuple):
@@ -234,7 +235,11 @@ class _Chooser:
         if local_offset < found.end_offset:
             needed = [source for source in sources if source.end_offset > local_offset]
             wanted = Wanted(local_offset, found.end_offset, epochs, needed, lambda: self._spares(heads, epochs), found.lineage)
-            download = found.download = await self._downloads.get(found.name, wanted, is_kept=kind.is_kept)
+            if kind.is_only_checked:
+                download = await self._downloads.check(wanted)
+            else:
+                download = await self._downloads.get(found.name, wanted, is_kept=kind.is_kept)
+            found.download = download
             self._problems += download.problems
             holes += download.holes
             self._fit_to(download)

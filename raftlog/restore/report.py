@@ -14,6 +14,7 @@ from raftlog.restore.partitions import RestoredPartition
 from raftlog.restore.plan import Plan
 from raftlog.restore.survey import Survey
 from raftlog.restore.transactions import TornTransactions
+from raftlog.restore.verification import DamagedMoment
 from raftlog.text.display import counted, duration_text, iso_time
 
 BEHIND_MS_MIN: Final = 60_000  # Records that have waited for this time and for two intervals are overdue.
@@ -60,6 +61,7 @@ class Findings:
     torn_transactions: list[TornTransactions]
     unused_segments: list[str]  # Their keys, without a suffix. The new cluster neither reads nor deletes them.
     losses: list[str]
+    damaged_moments: list[DamagedMoment]  # Only `--verify` finds them.
     notices: list[str]
 
 
@@ -133,7 +135,8 @@ def findings_of(
         torn_transactions=plan.torn,
         unused_segments=unused,
         losses=survey.losses,
-        notices=notices,
+        damaged_moments=survey.damaged_moments,
+        notices=list(dict.fromkeys(notices)),
     )
 
 

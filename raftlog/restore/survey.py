@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from raftlog.broker.tiering.cuts import OF_GROUPS
 from raftlog.broker.tiering.led import is_excluded
@@ -29,27 +28,22 @@ from raftlog.environment import ObjectStore
 from raftlog.errors import ObjectDamaged, ObjectMissing
 from raftlog.ids import INTERNAL_TOPICS, TopicId, TopicName
 from raftlog.restore.downloads import Downloads
-from raftlog.restore.metadata import NewTopic
-from raftlog.restore.moments import OTHER_MOMENTS, Basis, choose_basis, holder_notices, restorable_moments
+from raftlog.restore.moments import Basis, choose_basis, holder_notices, restorable_moments
 from raftlog.restore.partitions import Goal, Kind, RestoredPartition, choose
 from raftlog.restore.segments import SegmentReader
 from raftlog.restore.topics import Chosen, Selection, choose_topics, untiered
+from raftlog.restore.verification import DamagedMoment, MomentVerifier, Verdict
+from raftlog.restore.workers import MANIFESTS_AT_ONCE, PARTITIONS_AT_ONCE, for_each
 from raftlog.storage.archived_cluster import note_keys, read_deleted, read_state, read_takes
 from raftlog.storage.archived_copies import read_reports
-from raftlog.storage.archived_moments import list_moments, read_moment
 from raftlog.text.display import counted, iso_time
 
-MANIFESTS_AT_ONCE: Final = 64
-PARTITIONS_AT_ONCE: Final = 12  # Each may hold some MiB of its copy.
 OBJECTS_PER_REPORT: Final = 1000
-REPORTS_MAX: Final = 500  # Of one step.
 FORMER_SETTINGS: Final = (  # They count as the lost cluster had them.
     *("archive.exclude.topics", "archive.schemas.topics", "archive.interval.ms"),
     *("log.cleanup.policy", "log.retention.ms", "log.retention.minutes", "log.retention.hours", "log.retention.bytes"),
 )
 NEW_SETTINGS: Final = ("log.cleanup.policy", "log.retention.ms", "log.local.retention.ms", "archive.deleted.topics.retention.ms")
-
-_Item = TypeVar("_Item")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -67,6 +61,7 @@ class Survey:
     deleted: Sequence[DeletedTopic]
     notices: list[str]
     outdated: list[str]
+    damaged_moments: list[DamagedMoment]  # Only a survey that verifies finds them.
     former: Settings
     settings: Settings
 
@@ -83,27 +78,6 @@ class Survey:
         return [*self.outdated, *(f"{partition.name}: {loss}" for partition in self.all() for loss in partition.losses)]
 
 
-async def for_each(items: Sequence[_Item], work: Callable[[_Item], Awaitable[None]], *, at_once: int, text: str, on_progress: OnProgress) -> None:
-    """Do the work for several items at a time. The first error ends all, and is raised."""
-    waiting, done_count = iter(items), 0
-
-    async def work_on() -> None:
-        nonlocal done_count
-        for item in waiting:
-            await work(item)
-            done_count += 1
-            if done_count % (1 + len(items) // REPORTS_MAX) == 0:
-                on_progress(Progress(text, done_count, len(items)))
-
-    workers = [asyncio.create_task(work_on()) for _ in range(min(at_once, len(items)))]
-    try:
-        await asyncio.gather(*workers)
-    finally:
-        for worker in workers:
-            worker.cancel()
-        await asyncio.gather(*workers, return_exceptions=True)
-
-
 class Surveyor:
     """Records are downloaded into `folder`. Without `keeps_all`, only those stay there that the report needs."""
 
@@ -118,6 +92,7 @@ class Surveyor:
         self._on_progress = on_progress
         self._segments = SegmentReader(store, verifies=selection.verifies)
         self._downloads = Downloads(store, folder)
+        self._verifier = MomentVerifier(store, self._segments, self._downloads, self._kinds_at, on_progress=on_progress)
 
     async def survey(self) -> Survey:
         """Raises StoreError, InvalidArgument, OSError."""
@@ -130,6 +105,7 @@ class Surveyor:
         deleted = await read_deleted(store, notice=damaged_notes.append)
         notices += damaged_notes
         takes = await read_takes(store, notice=basis.losses.append)
+        moments = await restorable_moments(store) if self._selection.verifies else []
         listings = await self._list()
         state = basis.state
         former = self._former_settings(state)
@@ -153,7 +129,7 @@ class Surveyor:
                 f"records are as of {iso_time(state.head.written_ms)}"
             )
         goals = _Goals(basis, reports, deleted, takes, undeleted=chosen.undeleted, keeps_later=at is None)
-        kinds = {name: self._kind_of(topic, former) for name, topic in chosen.topics.items()}
+        kinds = {name: self._kind_of(name, topic.configs, former) for name, topic in chosen.topics.items()}
         found: dict[RemoteName, RestoredPartition] = {}
 
         async def look_at(name: RemoteName) -> None:
@@ -171,10 +147,10 @@ class Surveyor:
             partitions.setdefault(name.topic, []).append(found[name])
         if self._selection.downloads_all:
             chosen.topics.update({name: untiered(topic) for name, topic in chosen.topics.items()})
+        verdict = Verdict()
         if self._selection.verifies:
-            notices += await _damaged_metadata(store)
-            if len(await restorable_moments(store)) > 1:
-                notices.append(OTHER_MOMENTS)
+            notices += await _damaged_states(store)
+            verdict = await self._verifier.verify(moments, listings, takes)
         dynamic = state.image.configs.get(ALL_BROKERS, EMPTY)
         return Survey(
             state=state,
@@ -183,8 +159,9 @@ class Surveyor:
             chosen=chosen,
             partitions=partitions,
             deleted=deleted,
-            notices=[*notices, *basis.notices, *holder_notices(basis, reports), *chosen.notices],
+            notices=[*notices, *basis.notices, *holder_notices(basis, reports), *chosen.notices, *verdict.notices],
             outdated=basis.losses,
+            damaged_moments=verdict.damaged,
             former=former,
             settings=replace(self._settings, **{KEYS[name].field: _former_value(state, name) for name in NEW_SETTINGS if name in dynamic}),
         )
@@ -229,15 +206,25 @@ class Surveyor:
                 self._on_progress(Progress(f"listing the archive: {counted(count, 'object')}", count))
         return listings
 
-    def _kind_of(self, topic: NewTopic, former: Settings) -> Kind:
-        config = TopicConfig.resolve(former, topic.configs)
-        is_internal, has_schemas = topic.name in INTERNAL_TOPICS, topic.name in former.archive_schemas_topics
+    def _kinds_at(self, state: State) -> dict[TopicName, Kind]:
+        """Return the topics that this restore would have at another moment."""
+        former = self._former_settings(state)
+        always = {*INTERNAL_TOPICS, *former.archive_schemas_topics}
+        return {
+            name: self._kind_of(name, state.image.topic_configs(name), former)
+            for name in state.image.topics
+            if name in always or self._selection.has(name)
+        }
+
+    def _kind_of(self, name: TopicName, configs: Mapping[str, str], former: Settings) -> Kind:
+        config = TopicConfig.resolve(former, configs)
+        is_internal, has_schemas = name in INTERNAL_TOPICS, name in former.archive_schemas_topics
         return Kind(
             is_tiered=config.remote_storage_enable and not has_schemas and not self._selection.downloads_all,
-            is_excluded=is_excluded(topic.name, former) and not config.remote_storage_enable,
+            is_excluded=is_excluded(name, former) and not config.remote_storage_enable,
             is_kept=self._keeps_all or is_internal or has_schemas,
             # The groups are read as of the moment, so they always need its head.
-            tombstones_ms=config.delete_retention_ms if config.compacts and topic.name not in OF_GROUPS else None,
+            tombstones_ms=config.delete_retention_ms if config.compacts and name not in OF_GROUPS else None,
         )
 
 
@@ -298,16 +285,8 @@ def _undo_lowered_retentions(chosen: Chosen, settings: Settings, earlier: Metada
             chosen.notices.append(f"{' and '.join(lowered)} of {name} was lowered after the moment, so it has its former value")
 
 
-async def _damaged_metadata(store: ObjectStore) -> list[str]:
-    """Read all moments and states, and name those that are damaged."""
-    problems = []
-    for moment_id in await list_moments(store):
-        try:
-            await read_moment(store, moment_id)
-        except ObjectDamaged as error:
-            problems.append(f"{error}. No restore can return to that moment")
-        except ObjectMissing:
-            continue  # Its time has just ended.
+async def _damaged_states(store: ObjectStore) -> list[str]:
+    problems: list[str] = []
     with suppress(ObjectMissing, ObjectDamaged):  # Then a restore that needs a state has said so.
         await read_state(store, notice=problems.append)
     return problems

@@ -33,7 +33,7 @@ class Selection:
     deleted: Sequence[str] = ()  # The names or ids of deleted topics.
     at: At = None
     downloads_all: bool = False  # Also the records of tiered topics.
-    verifies: bool = False  # The contents of remote segments are checked, too.
+    verifies: bool = False  # The contents of remote segments are checked, too, and so are all moments.
 
     def has(self, name: TopicName) -> bool:
         return not self.topics or any(fnmatchcase(name, pattern) for pattern in self.topics)

@@ -11,7 +11,6 @@ from raftlog.core.tiering.catalog import SNAPSHOT_KEY, Catalog
 from raftlog.core.tiering.envelope import unpack
 from raftlog.local.ports import free_ports
 from raftlog.local.restore import RestoreOptions, moments_of, restore_cluster
-from raftlog.restore.moments import OTHER_MOMENTS
 from raftlog.slices import at_once
 from raftlog.text.display import iso_time
 from tests.in_process import run_here
@@ -64,7 +63,22 @@ def test_the_moments_of_a_bucket_are_restored(tmp_path: Path) -> None:
         findings = restore_cluster(RestoreOptions(archive=str(MOMENTS), directory=tmp_path, at=at, dry_run=True, verify=True)).findings
         assert {each.topic: (each.start, each.end) for each in findings.partitions} == {"orders": (start, end), "prices": (start, end)}
         assert (findings.moment_ms, findings.counts["groups"], findings.losses) == (at, 1, [])
-        assert OTHER_MOMENTS in findings.notices
+        assert findings.damaged_moments == []
+
+
+def test_damage_to_an_earlier_moment_fails_a_check_but_not_a_restore(tmp_path: Path) -> None:
+    archive = shutil.copytree(MOMENTS, tmp_path / "archive")
+    oldest_ms, _ = moments_of(str(archive))
+    min((archive / "raftlog" / "moments").iterdir()).write_bytes(b"damaged")
+    run_here("restore", str(archive), "--dry-run")
+    check = ("restore", str(archive), "--dry-run", "--verify")
+    text, _ = run_here(*check, status=1)
+    assert iso_time(oldest_ms) in text.partition("Moments that are damaged")[2]
+    report = json.loads(run_here("--json", *check, status=1)[0])
+    (damaged,) = report["damaged_moments"]
+    assert (damaged["moment_ms"], report["losses"]) == (oldest_ms, [])
+    assert "is damaged" in damaged["losses"][0]
+    run_here("restore", str(archive), "--verify", "--read-only", "--dir", str(tmp_path / "new"))
 
 
 def test_a_list_ends_with_the_moment_that_the_time_chooses() -> None:

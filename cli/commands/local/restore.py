@@ -74,7 +74,7 @@ def restore(
         bool, typer.Option("--download", help="Download tiered records, too. The new cluster has no archive, and this one stays as it is.")
     ] = False,
     verify: Annotated[
-        bool, typer.Option("--verify", help="Read all tiered records of this restore, not only their sizes. Check an earlier moment with --at.")
+        bool, typer.Option("--verify", help="Read all records of this restore and of all moments, and name the damaged moments.")
     ] = False,
     read_only: Annotated[bool, typer.Option("--read-only", help="Rehearse: the archive stays with its cluster, and is never written to.")] = False,
     accept_loss: Annotated[bool, typer.Option("--accept-loss", help="Restore what is left if objects are missing or damaged.")] = False,
@@ -143,7 +143,9 @@ def restore(
     else:
         show_findings(result)
         show_next_steps(result, options)
-    return EXIT_FAILED if result.needs_choice or (result.findings.losses and not accept_loss) else EXIT_OK
+    # Damage to other moments fails a check, but not a restore that does not need them.
+    is_damaged = result.findings.losses or (dry_run and result.findings.damaged_moments)
+    return EXIT_FAILED if result.needs_choice or (is_damaged and not accept_loss) else EXIT_OK
 
 
 def parse_at(text: str | None) -> At:
@@ -188,12 +190,14 @@ def show_findings(result: Restore) -> None:
     deleted = [asdict(each) | {"deleted": time_text(each.deleted_ms)} for each in findings.deleted_topics]
     expired = [asdict(each) | {"retention": duration_text(each.retention_ms / 1000)} for each in findings.expired_topics]
     torn = [row | {"first": time_text(row["first_ms"]), "last": time_text(row["last_ms"])} for row in torn_rows(result)]
+    damaged = [{"moment": iso_time(each.moment_ms), "problems": len(each.losses), "first": each.losses[0]} for each in findings.damaged_moments]
     for title, columns, rows in (
         ("Partitions", ("topic", "partition", "source", "start", "end", "lost", "complete_until"), partitions),
         ("Groups that are moved", ("group", "topic", "partition", "former_offset", "offset", "reason"), list(map(asdict, findings.moved_groups))),
         ("Transactions that are torn, or may be", ("transactional_id", "certain", "count", "first", "last", *OF_PARTITIONS), torn),
         ("Offsets that have expired since the loss", ("topic", "retention", "expired", "total"), expired),
         ("Deleted topics, which --deleted restores", ("topic", "topic_id", "deleted"), deleted),
+        ("Moments that are damaged", ("moment", "problems", "first"), damaged),
     ):
         if rows:
             print_text(f"{title}:")

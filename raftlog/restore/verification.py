@@ -1,0 +1,131 @@
+"""Checks for `--verify` that each moment can be restored.
+
+Each partition takes the steps of a restore to that moment, but its records are not kept. Moments
+share most objects, so one that is whole is read only once. Each coroutine raises StoreError.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from raftlog.client.progress import OnProgress, Progress
+from raftlog.core.tiering.copies import Listing
+from raftlog.core.tiering.moments import Cut, MomentId
+from raftlog.core.tiering.segments import RemoteName
+from raftlog.core.tiering.state import State, decode_state
+from raftlog.core.tiering.takes import Take
+from raftlog.environment import ObjectStore
+from raftlog.errors import ObjectDamaged, ObjectMissing
+from raftlog.ids import TopicId, TopicName
+from raftlog.restore.downloads import Downloads
+from raftlog.restore.partitions import Goal, Kind, choose
+from raftlog.restore.segments import SegmentReader
+from raftlog.restore.workers import MANIFESTS_AT_ONCE, PARTITIONS_AT_ONCE, for_each
+from raftlog.slices import in_slices
+from raftlog.storage.archived_moments import list_moments, read_moment
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DamagedMoment:
+    """A moment that can't be restored, or only with `--accept-loss`."""
+
+    moment_ms: int
+    losses: list[str]
+
+
+@dataclass(slots=True)
+class Verdict:
+    """`damaged` has the oldest moment first. `notices` name the damage that costs no records."""
+
+    damaged: list[DamagedMoment] = field(default_factory=list)
+    notices: list[str] = field(default_factory=list)
+
+
+class _Checked(NamedTuple):
+    cut: Cut
+    losses: list[str]
+
+
+@dataclass(slots=True, kw_only=True)
+class _Pass:
+    """One look at all moments. `last` has the result of the last cut of each partition."""
+
+    listings: Mapping[RemoteName, Listing]
+    takes: Mapping[TopicId, Take]
+    last: dict[RemoteName, _Checked] = field(default_factory=dict)
+
+
+class MomentVerifier:
+    """`kinds_at` returns the topics to check in a moment's metadata."""
+
+    def __init__(
+        self,
+        store: ObjectStore,
+        segments: SegmentReader,
+        downloads: Downloads,
+        kinds_at: Callable[[State], Mapping[TopicName, Kind]],
+        *,
+        on_progress: OnProgress,
+    ) -> None:
+        self._store = store
+        self._segments = segments
+        self._downloads = downloads
+        self._kinds_at = kinds_at
+        self._on_progress = on_progress
+        self._whole: set[MomentId] = set()
+        self._notices: set[str] = set()
+
+    async def verify(
+        self,
+        moments: Sequence[MomentId],
+        listings: Mapping[RemoteName, Listing],
+        takes: Mapping[TopicId, Take],
+    ) -> Verdict:
+        """Check moments that were listed before the objects. Those found whole are not read again."""
+        this_pass = _Pass(listings=listings, takes=takes)
+        losses: dict[MomentId, list[str]] = {}
+        for count, moment_id in enumerate(moments):
+            self._on_progress(Progress("verifying moments", count, len(moments)))
+            if moment_id in self._whole:
+                continue
+            if found := await self._losses_of(moment_id, this_pass):
+                losses[moment_id] = found
+            else:
+                self._whole.add(moment_id)
+        # A running cluster may have given a moment up meanwhile, and then deleted its objects.
+        kept = await list_moments(self._store) if losses else []
+        damaged = [DamagedMoment(moment_ms=each.time_ms, losses=losses[each]) for each in kept if each in losses]
+        return Verdict(damaged, sorted(self._notices))
+
+    async def _losses_of(self, moment_id: MomentId, this_pass: _Pass) -> list[str]:
+        try:
+            moment = await read_moment(self._store, moment_id)
+            state = await in_slices(decode_state(moment_id.key, moment.state))
+        except (ObjectMissing, ObjectDamaged) as error:
+            return [str(error)]
+        kinds = self._kinds_at(state)
+        cuts: dict[RemoteName, Cut] = {}
+        for cut in moment.cuts:
+            topic = state.image.topic_names.get(cut.topic_id)
+            if topic is not None and topic in kinds and cut.is_archived:
+                cuts[RemoteName(topic, cut.topic_id, cut.partition)] = cut
+        last = this_pass.last
+        changed = [name for name, cut in cuts.items() if name not in last or last[name].cut != cut]
+
+        async def check(name: RemoteName) -> None:
+            take = this_pass.takes.get(name.topic_id)
+            goal = Goal(moment_id, cuts[name], keeps_later=False, take=take)
+            kind = kinds[name.topic]._replace(is_excluded=False, is_kept=False, is_only_checked=True)
+            segments = await self._segments.segments_of(name, take)
+            listing = this_pass.listings.get(name, {})
+            found = await choose(self._store, self._downloads, segments, listing, kind, goal)
+            last[name] = _Checked(cuts[name], [f"{name}: {loss}" for loss in found.losses])
+            if not found.losses:
+                self._notices.update(f"{name}: {notice}" for notice in found.notices)
+
+        unread = self._segments.unread(changed)
+        await for_each(unread, lambda item: self._segments.read_manifest(*item), at_once=MANIFESTS_AT_ONCE)
+        await for_each(changed, check, at_once=PARTITIONS_AT_ONCE)
+        return [loss for name in sorted(cuts) for loss in last[name].losses]

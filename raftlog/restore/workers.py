@@ -1,0 +1,38 @@
+"""Works on many objects or partitions, a limited number at a time."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Final, TypeVar
+
+from raftlog.client.progress import OnProgress, Progress
+
+MANIFESTS_AT_ONCE: Final = 64
+PARTITIONS_AT_ONCE: Final = 12  # Each may hold some MiB of its copy.
+REPORTS_MAX: Final = 500  # Of one step.
+
+_Item = TypeVar("_Item")
+
+
+async def for_each(
+    items: Sequence[_Item], work: Callable[[_Item], Awaitable[None]], *, at_once: int, text: str = "", on_progress: OnProgress = lambda _: None
+) -> None:
+    """Do the work for several items at a time. The first error ends all, and is raised."""
+    waiting, done_count = iter(items), 0
+
+    async def work_on() -> None:
+        nonlocal done_count
+        for item in waiting:
+            await work(item)
+            done_count += 1
+            if done_count % (1 + len(items) // REPORTS_MAX) == 0:
+                on_progress(Progress(text, done_count, len(items)))
+
+    workers = [asyncio.create_task(work_on()) for _ in range(min(at_once, len(items)))]
+    try:
+        await asyncio.gather(*workers)
+    finally:
+        for worker in workers:
+            worker.cancel()
+        await asyncio.gather(*workers, return_exceptions=True)

@@ -1,0 +1,100 @@
+"""`--verify` names the moments that can't be restored whole. Under the virtual clock."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from pathlib import Path
+from unittest import mock
+
+from raftlog.core.tiering.moments import MOMENTS
+from raftlog.restore.survey import Survey, Surveyor
+from raftlog.restore.topics import Selection
+from raftlog.storage.archived_moments import list_moments
+from raftlog.testing.simulation.memory_store import MemoryStore, StoreClient
+from tests.simulation.cluster.planting import around
+from tests.simulation.cluster.tiering.scenes import Scene, on_stage
+from tests.simulation.test_archived_copies import INTERVAL_S
+from tests.simulation.test_moments import HOUR_MS, KINDS, values, with_work
+
+
+async def survey_of(scene: Scene, objects: dict[str, bytes], folder: Path, selection: Selection) -> Survey:
+    store = MemoryStore()
+    store.objects = objects
+    store.delay_s = 0
+    settings = scene.cluster.nodes[1].settings
+    surveyor = Surveyor(store.client(), folder, selection, settings, node_count=1, keeps_all=False, on_progress=lambda _: None)
+    return await surveyor.survey()
+
+
+async def with_history(scene: Scene, configs: dict[str, str]) -> dict[str, bytes]:
+    """Return an archive whose first records and whose topic `done` only earlier moments have."""
+    program = await with_work(scene, configs)
+    for number in (6, 7):
+        await program.write("work", values(number))
+        await program.write("done", values(number))
+        await asyncio.sleep(INTERVAL_S)
+    await program.purge("work", 7)
+    await program.delete("done")
+    await asyncio.sleep(2 * INTERVAL_S)
+    return dict(scene.store.objects)
+
+
+def first_log(objects: dict[str, bytes], topic: str) -> str:
+    return min(key for key in objects if f"{topic}-" in key and key.endswith(".log"))
+
+
+@KINDS
+@on_stage(archive_history_ms=HOUR_MS)
+async def test_the_damaged_moments_are_those_whose_restore_has_losses(scene: Scene, tmp_path: Path, configs: dict[str, str]) -> None:
+    whole = await with_history(scene, configs)
+    moments = await list_moments(scene.store.client())
+    for key in (first_log(whole, "work"), first_log(whole, "done")):
+        changed = whole | {key: whole[key][:-1] + b"!"}
+        missing = {other: content for other, content in whole.items() if other != key}
+        for objects in (changed, missing):
+            expected = {}
+            for moment in moments:
+                selection = Selection(at=moment.time_ms, downloads_all=True)
+                if losses := (await survey_of(scene, objects, tmp_path, selection)).losses:
+                    expected[moment.time_ms] = losses[0]
+            survey = await survey_of(scene, objects, tmp_path, Selection(verifies=True))
+            assert {each.moment_ms: each.losses[0] for each in survey.damaged_moments} == expected
+            assert expected and not survey.losses
+    only_work = Selection(topics=["work"], verifies=True)
+    assert (await survey_of(scene, missing, tmp_path, only_work)).damaged_moments == []
+
+
+@KINDS
+@on_stage(archive_history_ms=HOUR_MS)
+async def test_records_that_moments_share_are_read_once(scene: Scene, tmp_path: Path, configs: dict[str, str]) -> None:
+    def counting(right, client, key, **limits):
+        reads[key] += 1
+        return right(client, key, **limits)
+
+    objects = await with_history(scene, configs)
+    reads = Counter[str]()
+    with around(StoreClient, "get", counting):
+        survey = await survey_of(scene, objects, tmp_path, Selection(verifies=True))
+    assert survey.damaged_moments == []
+    assert {reads[key] for key in objects if key.endswith(".log")} == {1}
+
+
+@KINDS
+@on_stage(archive_history_ms=HOUR_MS)
+async def test_a_moment_that_is_given_up_meanwhile_is_not_damaged(scene: Scene, tmp_path: Path, configs: dict[str, str]) -> None:
+    objects = await with_history(scene, configs)
+    *old, _ = sorted(key for key in objects if key.startswith(MOMENTS))
+    needless = first_log(objects, "work")
+    get = StoreClient.get
+
+    def giving_up(client: StoreClient, key: str, **limits: int):
+        if key == needless:
+            for each in (*old, needless):
+                objects.pop(each, None)
+        return get(client, key, **limits)
+
+    with mock.patch.object(StoreClient, "get", giving_up):
+        survey = await survey_of(scene, objects, tmp_path, Selection(verifies=True))
+    assert needless not in objects
+    assert (survey.damaged_moments, survey.losses) == ([], [])
