@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 from raftlog.admin.acls import Acl
 from raftlog.ids import TopicPartition
+from raftlog.protocol.archive_questions import Answer
 from raftlog.protocol.archive_report import ArchiveReport
 from raftlog.protocol.aside_report import AsideReport
 from raftlog.protocol.clocks import ClockReport
@@ -185,6 +186,7 @@ class Facts:
     notes: list[str] = field(default_factory=list)  # How much of a node's files was read.
     set_aside: Sequence[SetAside] | None = None
     archives: Mapping[int, ArchiveReport | None] | None = None  # By the brokers that answer. None for one without an archive.
+    failed_stores: Mapping[int, Answer] | None = None  # These brokers could not confirm the archive just now.
     stored_archive_url: str = ""  # From the files of a node.
     schema_acls: Sequence[Acl] | None = None  # Those that apply to the registry's topic. Empty if it is missing, or the cluster has no ACLs.
     address_damages: Sequence[Damage] = ()  # Faults in the addresses and certificates of nodes.

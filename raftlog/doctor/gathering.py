@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple
 
 from raftlog.admin.acls import Acl, AclAdmin
 from raftlog.admin.connected import connect
-from raftlog.admin.queries.archive import archive_reports
+from raftlog.admin.queries.archive import archive_reports, failed_stores
 from raftlog.admin.queries.cluster import machines_of, registered_brokers
 from raftlog.admin.queries.configs import BROKER, SOURCES, TOPIC, Resource, describe_configs, describe_several
 from raftlog.admin.queries.log_dirs import directories_of
@@ -320,6 +320,7 @@ PARTS: Final[Mapping[str, Callable[[Look], Any]]] = {
     "topic_settings": topic_settings_of,
     "schema_acls": schema_acls_of,
     "archives": lambda look: archive_reports(look.brokers) if look.facts.is_raftlog else {},
+    "failed_stores": lambda look: failed_stores(look.brokers, look.facts.archives or {}),
     "health": lambda look: health_reports(look.brokers) if look.facts.is_raftlog else {},
     "clock_reports": lambda look: clock_reports(look.brokers, look.facts, now_ms=now_ms) if look.facts.is_raftlog else {},
     "scrubs": lambda look: Scrubs(scrub_reports(look.brokers) if look.facts.is_raftlog else {}, now_ms()),

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
 from raftlog.client.brokers import Brokers
@@ -86,6 +86,21 @@ def ask_owner(brokers: Brokers) -> Answer | None:
     """Ask whether the archive is this cluster's. See `ask`."""
     nodes = brokers.node_ids()
     return ask(brokers, nodes[0], OWNER, wait_s=OWNER_WAIT_S) if nodes else None
+
+
+def failed_stores(brokers: Brokers, reports: Mapping[int, ArchiveReport | None]) -> dict[int, Answer]:
+    """Let the brokers that know of no problem ask the store. Return the first answer that is bad.
+
+    With nothing to upload, a broker notices the loss of its store only after a minute. Each broker
+    may have a mount of its own. Raises ClientError.
+    """
+    for node, report in reports.items():
+        if report is None or report.is_read_only or report.problems or not report.is_claimed:
+            continue
+        answer = ask(brokers, node, OWNER, wait_s=OWNER_WAIT_S)
+        if answer is not None and (answer.is_pending or answer.error):
+            return {node: answer}
+    return {}
 
 
 def _hidden_config(brokers: Brokers, node: int, name: str) -> str | None:

@@ -73,6 +73,7 @@ def check_archive(facts: Facts) -> Iterator[Finding]:
     reports = _reports(facts)
     yield from _different(facts, reports)
     yield from _problems(reports)
+    yield from _failed_stores(facts, reports)
     if rehearsing := [node for node, report in reports.items() if report.is_read_only]:
         yield Finding(
             Level.WARNING,
@@ -108,6 +109,10 @@ def _why_unknown(facts: Facts, writing: Reports) -> str | None:
     if nodes := [node for node, report in writing.items() if not report.is_claimed]:
         after_start = "" if any(report.problems for report in writing.values()) else " yet. After a start, that takes up to 75 s"
         return f"it has not confirmed the claim of {listed(nodes, 'broker')}{after_start}"
+    if facts.failed_stores:
+        return f"{listed(facts.failed_stores, 'broker')} could not confirm it just now"
+    if reason := facts.unknown.get("failed_stores"):
+        return f"the brokers could not ask the store: {reason}"
     if nodes := sorted(facts.live - writing.keys()):
         return f"there is no figure from {listed(nodes, 'broker')}"
     if leaderless := [str(each.name) for each in facts.partitions or () if each.leader < 0]:
@@ -155,6 +160,22 @@ def _problems(reports: Reports) -> Iterator[Finding]:
         first = next(iter(problems.values()))
         text = f"{listed(problems, 'broker')} {ADVICE[kind].what}: {first.work} failed: {first.error}"
         yield Finding(Level.PROBLEM, text, ADVICE[kind].meaning, ADVICE[kind].fixes, _subjects(list(problems)), is_cause=True)
+
+
+def _failed_stores(facts: Facts, reports: Reports) -> Iterator[Finding]:
+    """Report what the store has just answered, unless another broker has reported it already."""
+    kinds = {problem.kind for report in reports.values() for problem in report.problems}
+    if kinds & {OUTAGE, CLAIM, REFUSED}:
+        return
+    advice = ADVICE[OUTAGE]
+    for node, answer in (facts.failed_stores or {}).items():
+        if answer.is_pending:
+            level = Level.WARNING
+            text = f"broker {node} gets no answer from the store of the archive"
+        else:
+            level = Level.PROBLEM
+            text = f"broker {node} {advice.what}: {answer.error}"
+        yield Finding(level, text, advice.meaning, advice.fixes, _subjects([node]), is_cause=True)
 
 
 def _late(reports: Reports) -> Iterator[Finding]:

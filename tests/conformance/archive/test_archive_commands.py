@@ -127,6 +127,18 @@ def test_cluster_archive_notices_that_the_store_is_gone(cluster: Cluster, tmp_pa
     (tmp_path / "unmounted").rename(tmp_path / "archive")
 
 
+def test_the_doctor_notices_at_once_that_the_store_is_gone(cluster: Cluster, tmp_path: Path) -> None:
+    command(cluster, "cluster archive")
+    with Admin(cluster.bootstrap_servers, timeout_s=WAIT_S) as admin:
+        eventually(lambda: "is up to date" in str(admin.diagnose().notes), "a complete archive")
+        (tmp_path / "archive").rename(tmp_path / "unmounted")
+        diagnosis = admin.diagnose()
+        (tmp_path / "unmounted").rename(tmp_path / "archive")
+    (finding,) = (each for each in diagnosis.findings if each.check == "archive")
+    assert "does not exist" in finding.text
+    assert "is up to date" not in str(diagnosis.notes)
+
+
 def test_cluster_archive_needs_an_archive() -> None:
     with Cluster(nodes=1) as plain, Admin(plain.bootstrap_servers, timeout_s=WAIT_S) as admin:
         with pytest.raises(ClientError, match="broker 1 has no archive"):

@@ -36,6 +36,7 @@ from raftlog.doctor.facts import (
 from raftlog.doctor.findings import Level, listed
 from raftlog.doctor.gathering import read_quorum
 from raftlog.ids import TopicPartition
+from raftlog.protocol.archive_questions import Answer
 from raftlog.protocol.archive_report import ArchiveReport, Filling, Late, Problem, Stray
 from raftlog.protocol.aside_report import AsideReport, Kept, Waiting
 from raftlog.protocol.clocks import CONFIG_NAME as CLOCK_CONFIG_NAME
@@ -428,6 +429,18 @@ def test_the_figure_of_the_archive_promises_only_what_is_known(of_report: dict[s
     archives = {node: ArchiveReport(url="/a", interval_ms=300_000, **(of_report if node == 2 else {})) for node in (1, 2, 3)}
     (note,) = archive_notes(changed(archives=archives, **of_facts))
     assert text in note
+
+
+@pytest.mark.parametrize(
+    ("answer", "level"),
+    [(Answer(error="it is gone"), Level.PROBLEM), (Answer(is_pending=True), Level.WARNING)],
+)
+def test_a_store_that_has_just_failed_is_not_up_to_date(answer: Answer, level: Level) -> None:
+    archives = dict.fromkeys((1, 2, 3), ArchiveReport(url="/a", interval_ms=300_000))
+    facts = changed(archives=archives, failed_stores={2: answer})
+    (finding,) = examine(facts)
+    assert finding.level is level and finding.text.endswith(answer.error)
+    assert "unknown, because broker 2 could not confirm it" in next(archive_notes(facts))
 
 
 def test_an_unexpected_error_of_the_archive_is_not_taken_for_an_outage() -> None:
