@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Mapping, Sequence
 from typing import Final
@@ -17,6 +18,7 @@ from .queries.archive import archive_reports, ask, ask_owner, order
 
 PAUSE_S: Final = 0.25
 REPEAT_S: Final = 5.0  # An order is repeated, because a partition may have got another leader.
+ROOM_WAIT_S: Final = 75.0  # The brokers report a full store until their next attempt has worked.
 WAIT_S_DEFAULT: Final = 300.0
 WAIT_S_MAX: Final = 7 * 86_400
 
@@ -31,13 +33,14 @@ class ArchiveAdmin(Connected):
         full, or after `wait_s`. The error says what is still waiting, and the uploads continue.
         """
         wait_s = seconds_of(wait_s, "wait_s", minimum=0, maximum=WAIT_S_MAX)
-        self._archive_now(wait_s, on_progress, fatal_kinds=(REFUSED, FULL))
+        self._archive_now(wait_s, on_progress, room_wait_s=0)
 
     def free_archive(self, *, dry_run: bool = False, wait_s: float = WAIT_S_DEFAULT, on_progress: OnProgress | None = None) -> list[str]:
         """Make room in the archive, also if its store is full. Return a line for each thing that is given up.
 
         That is all moments before this call, the deleted topics, and the deleted records. None of them can be restored afterwards.
-        Before that, unless the store is full, and after it, this does what `archive_now` does.
+        Before and after that, this does what `archive_now` does. On a full store it begins with
+        what the newest moment does not need, so that there is room for another moment.
         With `dry_run`, it only returns the lines. Raises ClientError.
         """
         wait_s = seconds_of(wait_s, "wait_s", minimum=0, maximum=WAIT_S_MAX)
@@ -45,22 +48,40 @@ class ArchiveAdmin(Connected):
         nodes = list(reports)
         if dry_run:
             return [line for node in nodes for line in self._lines(node, archive_questions.FREEABLE, wait_s)]
-        if not _is_full(reports):
-            self._archive_unless_full(wait_s, on_progress)
-        lines = self._order_all(nodes, archive_questions.FREE, wait_s)
-        # The brokers report a full store until their next attempt has worked.
-        self._archive_now(wait_s, on_progress, fatal_kinds=(REFUSED,))
+        lines: list[str] = []
+        if _is_full(reports) or not self._has_archived(wait_s, on_progress, given_up=lines):
+            lines += self._free_unneeded(nodes, wait_s)
+            if lines:
+                self._has_archived(wait_s, on_progress, given_up=lines)
+        lines += self._order_all(nodes, archive_questions.FREE, wait_s)
+        self._archive_now(wait_s, on_progress, room_wait_s=math.inf)
         # The moment that was the newest one may lack records now.
         self._order_all(nodes, archive_questions.FREE_MOMENTS, wait_s)
         return lines
 
-    def _archive_unless_full(self, wait_s: float, on_progress: OnProgress | None) -> None:
-        """Record a moment before the deletions. The present one may need purged input whose output it lacks."""
+    def _has_archived(self, wait_s: float, on_progress: OnProgress | None, *, given_up: Sequence[str]) -> bool:
+        """Record a moment before the deletions, and return False if the store is too full for it.
+
+        The present moment may need purged input whose output it lacks. Raises ClientError.
+        """
         try:
-            self._archive_now(wait_s, on_progress, fatal_kinds=(REFUSED, FULL))
+            self._archive_now(wait_s, on_progress, room_wait_s=ROOM_WAIT_S if given_up else 0)
         except ClientError as error:
-            if not _is_full(self._writable_archive()):
-                raise ClientError(f"{error}. Nothing was given up") from None
+            if _is_full(self._writable_archive()):
+                return False
+            done = f"Only this was given up: {'; '.join(given_up)}" if given_up else "Nothing was given up"
+            raise ClientError(f"{error}. {done}") from None
+        return True
+
+    def _free_unneeded(self, nodes: Sequence[int], wait_s: float) -> list[str]:
+        lines: list[str] = []
+        for node in nodes:
+            try:
+                lines += self._order_all([node], archive_questions.FREE_UNNEEDED, wait_s)
+            except ClientError as error:
+                if archive_questions.UNKNOWN_ORDER not in str(error):  # Earlier releases lack this step.
+                    raise
+        return lines
 
     def _order_all(self, nodes: Sequence[int], what: str, wait_s: float) -> list[str]:
         lines: list[str] = []
@@ -79,7 +100,8 @@ class ArchiveAdmin(Connected):
             raise ClientError(f"broker {node}: {answer.error}")
         return answer.lines
 
-    def _archive_now(self, wait_s: float, on_progress: OnProgress | None, *, fatal_kinds: Sequence[str]) -> None:
+    def _archive_now(self, wait_s: float, on_progress: OnProgress | None, *, room_wait_s: float) -> None:
+        """A full store is an error only after `room_wait_s`."""
         reports = self._writable_archive()
         start_s = time.monotonic()
         ordered_s = start_s - REPEAT_S
@@ -92,7 +114,7 @@ class ArchiveAdmin(Connected):
             # Measured before the requests: an age up to this one is then from after the start.
             elapsed_s = time.monotonic() - start_s
             reports = self._writable_archive()
-            _check_problems(reports, fatal_kinds)
+            _check_problems(reports, (REFUSED, FULL) if elapsed_s >= room_wait_s else (REFUSED,))
             reason = self._without_leader() or _still_waiting(reports, age_ms_max=1000 * elapsed_s)
             reason = reason or self._unconfirmed_store()
             if reason is None:

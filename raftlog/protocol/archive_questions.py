@@ -16,13 +16,15 @@ from raftlog.protocol.aside_report import BYTES_MAX
 OWNER: Final = "raftlog.archive.owner"  # The answer has an error unless the archive is this cluster's.
 TAKE_LOSSES: Final = "raftlog.archive.take.losses"  # What `archive.claim=take` would give up.
 FREEABLE: Final = "raftlog.archive.freeable"  # What the order FREE would give up.
-FREED: Final = "raftlog.archive.freed"  # The result of the last order FREE or FREE_MOMENTS.
+FREED: Final = "raftlog.archive.freed"  # The result of the last order that frees.
 QUESTIONS: Final = frozenset({OWNER, TAKE_LOSSES, FREEABLE, FREED})
 
 ORDER: Final = "raftlog.archive.order"
 NOW: Final = "now"  # Archive all that is waiting.
 FREE: Final = "free"  # Give up old moments, deleted topics and deleted records.
+FREE_UNNEEDED: Final = "free.unneeded"  # Do the same, but keep all that the newest moment needs.
 FREE_MOMENTS: Final = "free.moments"  # Give up only the old moments.
+UNKNOWN_ORDER: Final = "The archive knows no order"  # The error for any other one begins so.
 
 LINES_MAX: Final = 50
 ERROR_CHARACTERS_MAX: Final = 2000

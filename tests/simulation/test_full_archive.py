@@ -5,20 +5,27 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager
+from pathlib import Path
 from unittest import mock
 
 import pytest
 
+from raftlog.broker.tiering.claim import keeper_of
 from raftlog.doctor.checks.archive import check_archive
 from raftlog.errors import StoreFull
-from raftlog.protocol.archive_questions import FREE, FREE_MOMENTS, FREEABLE, FREED
+from raftlog.protocol.archive_questions import FREE, FREE_MOMENTS, FREE_UNNEEDED, FREEABLE, FREED
 from raftlog.protocol.messages import ApiKey
+from raftlog.restore.topics import Selection
 from raftlog.storage.archived_moments import list_moments
-from raftlog.testing.simulation.memory_store import StoreClient
+from raftlog.testing.simulation.memory_store import MemoryStore, StoreClient
+from tests.simulation.cluster.planting import around
+from tests.simulation.cluster.tiering.backup import read_backup
+from tests.simulation.cluster.tiering.programs import TIERED, Program
 from tests.simulation.cluster.tiering.scenes import TOPIC, Scene, on_stage
 from tests.simulation.test_archive_advice import answer
 from tests.simulation.test_archive_figure import facts, until_archived
 from tests.simulation.test_archive_histories import BOTH_KINDS, PLAIN, SETTLED_S, backup_of, records_of
+from tests.simulation.test_verified_moments import survey_of
 
 
 @contextmanager
@@ -127,3 +134,81 @@ async def test_making_room_keeps_all_that_the_newest_moment_has(scene: Scene, co
     backup = await backup_of(scene)
     assert (records_of(backup), backup.losses) == (scene.written, [])
     assert (await answer(scene, FREEABLE)).lines == ()
+
+
+async def interruptions(scene: Scene, order: str) -> list[dict[str, bytes]]:
+    """Carry out an order, and return the archive as it was after each deletion."""
+
+    async def noting(right, client, key):
+        await right(client, key)
+        states.append(dict(scene.store.objects))
+
+    states: list[dict[str, bytes]] = []
+    with around(StoreClient, "_delete", noting):
+        await free(scene, order)
+    return states
+
+
+async def with_deletions(scene: Scene, configs: dict[str, object]) -> Program:
+    """Delete a topic and some records, and let the newest moment know that."""
+    program = Program(scene)
+    await program.create("gone", TIERED)
+    await program.write("gone", [(None, b"value")])
+    await fill(scene, configs)
+    await program.delete("gone")
+    await scene.delete_records(6)
+    await until_archived(scene)
+    return program
+
+
+@BOTH_KINDS
+@on_stage(archive_history_ms=3_600_000)
+async def test_the_first_step_on_a_full_store_can_be_interrupted_without_a_loss(scene: Scene, tmp_path: Path, configs: dict[str, object]) -> None:
+    program = await with_deletions(scene, configs)
+    with full(scene):
+        await scene.delete_records(12)
+        await program.delete(TOPIC)
+        states = await interruptions(scene, FREE_UNNEEDED)
+    assert not [key for key in states[-1] if "gone-" in key]
+    assert len([key for key in states[-1] if TOPIC in key]) < len([key for key in states[0] if TOPIC in key])
+    for objects in states:
+        survey = await survey_of(scene, objects, tmp_path, Selection(verifies=True))
+        assert (survey.losses, survey.damaged_moments) == ([], [])
+        assert [(each.name.topic, each.start_offset, each.end_offset) for each in survey.all()] == [(TOPIC, 6, 12)]
+
+
+@BOTH_KINDS
+@on_stage(archive_history_ms=3_600_000)
+async def test_an_interrupted_last_step_costs_only_deleted_records_and_names_them(scene: Scene, tmp_path: Path, configs: dict[str, object]) -> None:
+    await with_deletions(scene, configs)
+    await scene.write(6)
+    await until_archived(scene)
+    with full(scene):
+        await scene.delete_records(12)
+        states = await interruptions(scene, FREE)
+    starts = set()
+    for objects in states:
+        store = MemoryStore()
+        store.objects = objects
+        backup = await read_backup(store, scene.cluster.nodes[1].settings)
+        assert [name.topic for name in backup.logs] == [TOPIC]
+        records = records_of(backup)
+        assert records[-6:] == scene.written[12:]
+        assert bool(backup.losses) == (records != scene.written[6:])
+        starts.add(records[0])
+    assert {scene.written[6], scene.written[12]} <= starts
+
+
+@on_stage(2, archive_history_ms=3_600_000)
+async def test_no_broker_deletes_records_before_the_moments_that_have_them(scene: Scene, tmp_path: Path) -> None:
+    await scene.until(lambda: keeper_of(scene.cluster.newest) > 0)
+    (other,) = set(scene.cluster.node_ids) - {keeper_of(scene.cluster.newest)}
+    await scene.create(other)
+    await scene.write(6)
+    await until_archived(scene)
+    await scene.delete_records(6)
+    await until_archived(scene)
+    scene.tiering(other).requests.obey(FREE)
+    await scene.until(lambda: not scene.keys(".log"))
+    survey = await survey_of(scene, dict(scene.store.objects), tmp_path, Selection(verifies=True))
+    assert survey.damaged_moments == []

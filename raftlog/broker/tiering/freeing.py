@@ -1,10 +1,12 @@
 """Makes room in the archive on the operator's order: gives up old moments, deleted topics and deleted records.
 
 Usually each deletion follows a write that tells a later restore about it. A full store takes no
-write, so this deletes first, and the regular work tells afterwards. Until then the newest moment
-may lack what was deleted from the cluster after it.
+write, so this deletes first, and the regular work tells afterwards. The command first spares all
+that the newest moment needs. If that is not enough, this moment lacks what was deleted from the
+cluster after it, until the next one is recorded.
 
-Each leader frees its partitions, and the keeper the rest. Each coroutine raises RaftlogError.
+Each leader frees its partitions, and the keeper the deleted topics.
+Each coroutine raises RaftlogError.
 """
 
 from __future__ import annotations
@@ -31,7 +33,7 @@ from raftlog.core.tiering.moments import Cut, Moment, MomentId
 from raftlog.core.tiering.objects import key_of, topic_of
 from raftlog.core.tiering.segments import RemoteName, RemoteSegment, SegmentState
 from raftlog.errors import ObjectDamaged, ObjectMissing, StoreError
-from raftlog.ids import TopicId, TopicName
+from raftlog.ids import Offset, TopicId, TopicName
 from raftlog.storage.archived_cluster import note_keys, read_note
 from raftlog.storage.archived_copies import get_head, list_copies
 from raftlog.storage.archived_moments import list_moments, read_moment
@@ -42,10 +44,11 @@ KEYS_PER_STEP: Final = 1000
 
 @dataclass(kw_only=True)
 class _Item:
-    """One thing to give up. `keys` are deleted in this order, and `segments` after them."""
+    """One thing to give up. A store deletes the `keys` in any order, and the rest follows."""
 
     text: str
     keys: list[str] = field(default_factory=list)
+    later_keys: list[str] = field(default_factory=list)
     name: RemoteName | None = None
     segments: Sequence[RemoteSegment] = ()
     is_allowed: Callable[[], bool] = lambda: True
@@ -68,11 +71,15 @@ class Freeing:
 
     async def preview(self) -> list[str]:
         """Return a line for each thing that `free` would give up."""
-        return [item.text for item in await self._items()]
+        return [item.text for item in await self._items(with_moments=self._archive.claim.is_keeper)]
 
-    async def free(self) -> list[str]:
-        """Give up all that `preview` names, and return its lines."""
-        items = await self._items()
+    async def free(self, *, spares_moment: bool = False) -> list[str]:
+        """Give up all that `preview` names, and return its lines.
+
+        With `spares_moment`, all that the newest moment needs stays. The first broker that gets
+        the order gives up the old moments, because it deletes records of theirs.
+        """
+        items = await self._items(with_moments=True, spares_moment=spares_moment)
         await self._replicas.checkpoint_log_starts()
         for item in items:
             await self._give_up(item)
@@ -87,26 +94,30 @@ class Freeing:
 
     # --- Finding ---
 
-    async def _items(self) -> list[_Item]:
+    async def _items(self, *, with_moments: bool, spares_moment: bool = False) -> list[_Item]:
         """The moments come first, so that none is left whose records are gone, except the newest."""
         archive = self._archive
         await self._require_own()
         await archive.topic.sync()
         old_moments, kept = await self._old_moments()
-        items = []
+        if spares_moment and kept is None:
+            return []
+        items = old_moments if with_moments else []
         if archive.claim.is_keeper:
-            items += old_moments
-            items += await self._deleted_topics()
+            items += await self._deleted_topics(kept if spares_moment else None)
         cuts = {} if kept is None else kept.cuts_by_partition()
         listings = await list_copies(archive.store)
         for partition in list(self._replicas.hosted()):
             if (copy := self._copies.of(partition)) is not None:
                 led = copy.led
                 cut = cuts.get((led.name.topic_id, led.name.partition))
-                items += self._deleted_segments(led)
+                start_offset = led.partition.log.earliest_offset
+                if spares_moment:
+                    start_offset = min(start_offset, 0 if cut is None else cut.start_offset)
+                items += self._deleted_segments(led, start_offset)
                 # Without its head, nothing tells which pieces of a copy are needed. All stay.
                 with suppress(ObjectDamaged, ObjectMissing):
-                    items += await self._old_pieces(led, listings.get(led.name, {}), cut)
+                    items += await self._old_pieces(led, listings.get(led.name, {}), cut, start_offset)
             await asyncio.sleep(0)
         return items
 
@@ -119,18 +130,21 @@ class Freeing:
                 return _giving_up(moments[:place]), kept
         return [], None
 
-    async def _deleted_topics(self) -> list[_Item]:
-        """A topic that was deleted while the store was full has no note yet."""
+    async def _deleted_topics(self, spared: Moment | None) -> list[_Item]:
+        """A topic that was deleted while the store was full has no note yet.
+
+        A note goes last. A restore would take the objects that are left without it for a new topic.
+        """
         store, image = self._archive.store, self._metadata.image
         notes = await note_keys(store)
-        noted = {topic_id for topic_id, keys in notes.items() if await self._is_deleted(keys[0])}
+        noted = {topic_id for topic_id, keys in notes.items() if await self._is_deleted(keys[0], spared)}
         keys: dict[tuple[TopicName, TopicId], list[str]] = defaultdict(list)
         sizes: dict[TopicId, int] = defaultdict(int)
         count = 0
         async for stored in store.list(""):
             if (topic := topic_of(stored.key.removeprefix(COPIES))) is not None:
                 _, topic_id = topic
-                is_deleted = topic_id in noted or topic_id in image.deletions
+                is_deleted = topic_id in noted or (spared is None and topic_id in image.deletions)
                 if is_deleted and topic_id not in image.topic_names:
                     keys[topic].append(stored.key)
                     sizes[topic_id] += stored.size_bytes
@@ -140,19 +154,24 @@ class Freeing:
         return [
             _Item(
                 text=f"the deleted topic {name} ({size_text(sizes[topic_id])})",
-                keys=[*notes.get(topic_id, ()), *keys[name, topic_id]],
+                keys=keys[name, topic_id],
+                later_keys=notes.get(topic_id, []),
             )
             for name, topic_id in sorted(keys)
         ]
 
-    async def _is_deleted(self, note_key: str) -> bool:
+    async def _is_deleted(self, note_key: str, before: Moment | None) -> bool:
         """A topic that is only missing, as after a partial restore, stays for ever."""
-        with suppress(ObjectDamaged, ObjectMissing):
-            return (await read_note(self._archive.store, note_key)).head.is_deleted
-        return False
+        try:
+            head = (await read_note(self._archive.store, note_key)).head
+        except (ObjectDamaged, ObjectMissing):
+            return False
+        if before is None:
+            return head.is_deleted
+        deletion = (head.stamp.generation, head.stamp.offset)
+        return head.is_deleted and deletion <= (before.id.generation, before.metadata_offset)
 
-    def _deleted_segments(self, led: Led) -> list[_Item]:
-        start_offset = led.partition.log.earliest_offset
+    def _deleted_segments(self, led: Led, start_offset: Offset) -> list[_Item]:
         finished = self._archive.topic.catalog.of(led.name).finished
         early = takewhile(lambda segment: segment.start_offset < start_offset, finished)
         segments = [segment for segment in early if segment.end_offset <= start_offset]
@@ -165,7 +184,7 @@ class Freeing:
         is_allowed = partial(_is_sure, led)
         return [_Item(text=text, name=led.name, segments=segments, is_allowed=is_allowed)]
 
-    async def _old_pieces(self, led: Led, listing: Listing, cut: Cut | None) -> list[_Item]:
+    async def _old_pieces(self, led: Led, listing: Listing, cut: Cut | None, start_offset: Offset) -> list[_Item]:
         """Find the objects of a copy that only old moments need, and the pieces with only deleted records."""
         stamps = head_stamps(listing)
         if not stamps:
@@ -176,7 +195,6 @@ class Freeing:
             kept = await get_head(self._archive.store, led.name, cut.head)
         named = {*kept.named(), *newest.named()}
         needless: set[Stamp] = {stamp for stamp, _ in listing if stamp < kept.stamp} - named
-        start_offset = led.partition.log.earliest_offset
         for piece in (*kept.pieces, *newest.pieces):
             if piece.end_offset <= start_offset:
                 needless.add(piece.stamp)
@@ -187,7 +205,7 @@ class Freeing:
         heads = [copy_key(led.name, stamp) + suffix for stamp, suffix in objects if suffix == HEAD]
         rest = [copy_key(led.name, stamp) + suffix for stamp, suffix in objects if suffix != HEAD]
         text = f"the deleted and replaced records of {led.name} ({size})"
-        return [_Item(text=text, keys=heads + rest, is_allowed=partial(_is_sure, led))]
+        return [_Item(text=text, keys=heads, later_keys=rest, is_allowed=partial(_is_sure, led))]
 
     # --- Deleting ---
 
@@ -204,9 +222,10 @@ class Freeing:
 
     async def _give_up(self, item: _Item) -> None:
         archive, name = self._archive, item.name
-        for start in range(0, len(item.keys), KEYS_PER_STEP):
-            await self._require_allowed(item)
-            await archive.store.delete(item.keys[start : start + KEYS_PER_STEP])
+        for keys in (item.keys, item.later_keys):
+            for start in range(0, len(keys), KEYS_PER_STEP):
+                await self._require_allowed(item)
+                await archive.store.delete(keys[start : start + KEYS_PER_STEP])
         for start in range(0, len(item.segments), SEGMENTS_PER_STEP):
             assert name is not None
             some = item.segments[start : start + SEGMENTS_PER_STEP]

@@ -28,6 +28,7 @@ class OperatorRequests:
         }
         self._work_of_orders: dict[str, Work] = {
             names.FREE: freeing.free,
+            names.FREE_UNNEEDED: lambda: freeing.free(spares_moment=True),
             names.FREE_MOMENTS: freeing.free_moments,
         }
 
@@ -42,7 +43,7 @@ class OperatorRequests:
             self._archive.ordered_ms = self._archive.clock.wall_ms()
             self._recorder.request()
         elif order not in self._work_of_orders:
-            raise InvalidRequest(f"The archive knows no order {order!r}.")
+            raise InvalidRequest(f"{names.UNKNOWN_ORDER} {order!r}.")
         elif not self._questions.begin_again(names.FREED, self._work_of_orders[order]):
             raise InvalidRequest("This broker is still making room in the archive.")
 

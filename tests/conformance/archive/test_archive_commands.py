@@ -27,13 +27,17 @@ from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
 from raftlog.client.session import Session
 from raftlog.console.server import make_app
+from raftlog.core.tiering.moments import MOMENTS
+from raftlog.errors import StoreFull
 from raftlog.local.archive_watch import ArchiveWatch
 from raftlog.local.ports import free_ports
 from raftlog.local.processes import raftlog_command
+from raftlog.storage.stores.directory import DirectoryStore
 from raftlog.testing import Cluster
 from tests.conformance.archive.test_tools import COUNT, ORDERS, TIERED, write
 from tests.in_process import run_here
 from tests.json_fields import check_fields
+from tests.simulation.cluster.planting import around
 from tests.waiting import WAIT_S, eventually
 
 ENABLE = "remote.storage.enable"
@@ -219,6 +223,41 @@ def test_a_second_restore_does_not_strand_the_first(tmp_path: Path, monkeypatch:
     finally:
         _, warning = local("down")
     assert warning == ""
+
+
+@pytest.mark.parametrize("is_enough", [True, False])
+def test_a_full_store_gives_up_what_the_newest_moment_needs_only_if_it_must(tmp_path: Path, is_enough: bool) -> None:
+    """Without room, each write fails. The store has room when the records of one topic are gone."""
+
+    def has_records(topic: str) -> bool:
+        return any(archive.glob(f"{topic}-*/0/*.log"))
+
+    def unless_full(right, store, key, *rest, **named):
+        if has_records("old" if is_enough else "purged"):
+            raise StoreFull("the archive is full")
+        if key.startswith(MOMENTS):
+            was_kept.append(has_records("purged"))
+        return right(store, key, *rest, **named)
+
+    (archive := tmp_path / "archive").mkdir()
+    settings = {"archive.url": str(archive), "log.remote.storage.enable": "true", "archive.interval.ms": 1000}
+    was_kept: list[bool] = []
+    with Cluster(nodes=1, settings=settings | QUICK) as cluster:
+        for topic in ("old", "purged"):
+            cluster.create_topic(topic)
+            command(cluster, f"produce {topic}", stdin="tea\n")
+        command(cluster, "cluster archive")
+        command(cluster, "topics delete-records old --all --yes")
+        command(cluster, "cluster archive")
+        with around(DirectoryStore, "put", unless_full), Admin(cluster.bootstrap_servers, timeout_s=WAIT_S) as admin:
+            command(cluster, "topics delete-records purged --all --yes")
+            eventually(lambda: "is full" in str(admin.diagnose().findings), "a full store")
+            with mock.patch("raftlog.admin.archive.ROOM_WAIT_S", WAIT_S if is_enough else 0):
+                lines = admin.free_archive()
+    assert was_kept[0] is is_enough
+    assert "records of old-0" in str(lines) and "records of purged-0" in str(lines)
+    assert not has_records("old") and not has_records("purged")
+    assert restored_ends(archive) == {"old": 1, "purged": 1}
 
 
 def test_cluster_archive_shows_what_it_frees(cluster: Cluster, tmp_path: Path) -> None:
