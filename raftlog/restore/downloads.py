@@ -175,10 +175,8 @@ class _Downloader:
         except (ObjectMissing, ObjectDamaged):
             return
         is_after_damage, first_offset = False, self._offset
-        if source in self._changed:
-            batches = salvage_changed(content, self._changed[source])
-        else:
-            batches = salvage(content, source.size_bytes)
+        manifest = self._changed.get(source)
+        batches = salvage_changed(content, manifest) if manifest else salvage(content, source.size_bytes)
         for batch in batches:
             if batch is None or not self._is_of_log(batch.header, source):
                 is_after_damage = True

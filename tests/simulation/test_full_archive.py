@@ -165,6 +165,7 @@ async def with_deletions(scene: Scene, configs: dict[str, object]) -> Program:
 @on_stage(archive_history_ms=3_600_000)
 async def test_the_first_step_on_a_full_store_can_be_interrupted_without_a_loss(scene: Scene, tmp_path: Path, configs: dict[str, object]) -> None:
     program = await with_deletions(scene, configs)
+    scene.leader = lambda _partition=0: 1
     with full(scene):
         await scene.delete_records(12)
         await program.delete(TOPIC)
