@@ -162,16 +162,21 @@ async def with_deletions(scene: Scene, configs: dict[str, object]) -> Program:
 
 
 @BOTH_KINDS
+@pytest.mark.parametrize("is_deleted", [False, True])
 @on_stage(archive_history_ms=3_600_000)
-async def test_the_first_step_on_a_full_store_can_be_interrupted_without_a_loss(scene: Scene, tmp_path: Path, configs: dict[str, object]) -> None:
+async def test_the_first_step_on_a_full_store_can_be_interrupted_without_a_loss(
+    scene: Scene, tmp_path: Path, configs: dict[str, object], is_deleted: bool
+) -> None:
     program = await with_deletions(scene, configs)
     scene.leader = lambda _partition=0: 1
     with full(scene):
         await scene.delete_records(12)
-        await program.delete(TOPIC)
+        if is_deleted:
+            await program.delete(TOPIC)
         states = await interruptions(scene, FREE_UNNEEDED)
     assert not [key for key in states[-1] if "gone-" in key]
-    assert len([key for key in states[-1] if TOPIC in key]) < len([key for key in states[0] if TOPIC in key])
+    freed = [key for key in states[0].keys() - states[-1].keys() if TOPIC in key]
+    assert bool(freed) is not is_deleted
     for objects in states:
         survey = await survey_of(scene, objects, tmp_path, Selection(verifies=True))
         assert (survey.losses, survey.damaged_moments) == ([], [])
