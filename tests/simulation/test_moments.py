@@ -20,6 +20,7 @@ from raftlog.errors import CoordinatorNotAvailable, ErrorCode
 from raftlog.ids import GROUP_METADATA_TOPIC, TopicPartition
 from raftlog.protocol.acls import Operation
 from raftlog.protocol.archive_questions import NOW
+from raftlog.protocol.batches import iterate_headers
 from raftlog.protocol.messages import ApiKey
 from raftlog.restore.groups import MovedGroup
 from raftlog.restore.topics import Selection
@@ -28,6 +29,7 @@ from raftlog.server.broker_role import BrokerRole
 from raftlog.slices import at_once
 from raftlog.storage.archived_moments import give_up_moments, list_moments
 from raftlog.testing.simulation.memory_store import StoreFault
+from raftlog.text.display import iso_time
 from tests.simulation.cluster.groups import coordinator_of
 from tests.simulation.cluster.planting import around
 from tests.simulation.cluster.tiering.programs import COMPACTED, COPIED, TIERED, Program
@@ -198,6 +200,35 @@ async def test_records_after_the_cut_do_not_compact_those_of_the_moment(scene: S
     assert await numbers_in(restored, "table") == [0]
 
 
+@pytest.mark.parametrize("wrong_offset", [None, 1])
+@on_stage()
+async def test_a_group_in_a_gap_of_compaction_skips_no_input(scene: Scene, wrong_offset: int | None) -> None:
+    """The damage moves a batch from after the group's offset to before it."""
+    program = Program(scene)
+    await program.create("table", COMPACTED)
+    scene.store.set_fault(StoreFault.DOWN, only=lambda _, key: key.startswith(f"{COPIES}table-"))
+    for number, key in enumerate((b"a", b"b", b"b", b"b", b"b", b"c")):
+        await program.write("table", [(key, (b"%d" % number).ljust(900))])
+    await program.commit("stage", "table", 2)
+    await asyncio.sleep(8 * INTERVAL_S)
+    assert await numbers_in(scene, "table") == [0, 4, 5]
+    scene.store.set_fault(None)
+    await asyncio.sleep(2 * INTERVAL_S)
+    objects = scene.store.objects
+    (piece,) = (key for key in objects if "table-" in key and key.endswith(".log"))
+    if wrong_offset is not None:
+        content = bytearray(objects[piece])
+        positions = {header.base_offset: at for at, header in iterate_headers(objects[piece])}
+        position = positions[4]
+        content[position : position + 8] = wrong_offset.to_bytes(8)
+        objects[piece] = bytes(content)
+    restored, findings = await restore(scene.store, Selection())
+    reader = Program(restored)
+    assert (await reader.committed("stage", "table"), findings.losses) == (2, [])
+    records = await reader.read_all("table")
+    assert [(each.offset, int(each.value)) for each in records] == [(0, 0), (4, 4), (5, 5)]
+
+
 @KINDS
 @on_stage()
 async def test_a_program_that_purges_all_the_time_does_not_prevent_moments(scene: Scene, configs: dict[str, str]) -> None:
@@ -246,6 +277,32 @@ async def test_a_moment_from_a_clock_that_was_ahead_is_given_up_in_its_turn(scen
     await asyncio.sleep(2 * INTERVAL_S)
     assert wrong.key in scene.store.objects
     await scene.until(lambda: wrong.key not in scene.store.objects)
+
+
+@pytest.mark.parametrize("behind_ms", [HOUR_MS // 2, 720 * HOUR_MS])
+@on_stage(archive_history_ms=HOUR_MS)
+async def test_a_moment_from_a_clock_that_was_behind_does_not_hide_the_one_before(scene: Scene, behind_ms: int) -> None:
+    async def offset_at(time_ms: int) -> tuple[int, str]:
+        restored, findings = await restore(scene.store, Selection(at=time_ms), read_only=True)
+        return await Program(restored).committed("stage", "work"), str(findings.notices)
+
+    program = await with_work(scene, COPIED)
+    clock = scene.cluster.clocks[1]
+    before_ms = clock.wall_ms()
+    earlier = await list_moments(scene.store.client())
+    clock.skew_ms = -behind_ms
+    await program.commit("stage", "work", 6)
+    await asyncio.sleep(2 * INTERVAL_S)
+    clock.skew_ms = 0
+    await asyncio.sleep(2 * INTERVAL_S)
+    *kept, wrong = await list_moments(scene.store.client())
+    assert kept == earlier and wrong.time_ms < earlier[0].time_ms
+    offset, notices = await offset_at(before_ms)
+    assert offset == 0 and f"give --at {iso_time(wrong.time_ms)}" in notices
+    offset, notices = await offset_at(wrong.time_ms)
+    assert offset == 6 and "passed over" not in notices
+    with pytest.raises(InvalidArgument, match=r"no moment before .* passed over"):
+        await offset_at(wrong.time_ms + 1)
 
 
 @on_stage(archive_history_ms=HOUR_MS)
