@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 from itertools import islice
-from typing import BinaryIO, NamedTuple
+from typing import Any, BinaryIO, NamedTuple
 
 import pyarrow as pa
 from pyarrow import types
@@ -13,12 +13,15 @@ from pyarrow import types
 from raftlog.client.errors import ClientError
 from raftlog.records.codec import Schema
 from raftlog.records.formats.avro_container import Container
+from raftlog.records.formats.avro_unions import Types
 from raftlog.records.formats.values import json_of, parsed
 from raftlog.registry.formats.avro_types import AvroType
 from raftlog.text.file_kinds import ARROW, AVRO
 
+from .avro_numbers import is_beyond_arrow, with_json_numbers
 from .decoding import shape_of
 from .files import READ_ROWS, read_parquet
+from .formats.avro import wide_decimal_of
 from .formats.shapes import Columns, struct_shape
 from .formats.types import JSON, VALUE, Type
 from .pandas_index import with_index
@@ -70,14 +73,22 @@ def _read_avro(file: BinaryIO) -> RowFile:
     if has_fields and not shape.type.num_fields:
         raise ClientError(f"{file.name} can't be read as Avro: its records have no fields")
     row_shape = shape if has_fields else struct_shape({VALUE: shape})
-    kind = _with_json_unions(container.schema.root, shape.type)
+    root, known = container.schema.root, container.schema.types
+    kind = _exact_type(root, shape.type, known)
+    has_long_decimals = any(is_beyond_arrow(avro, known) for avro in list(known.logical))
     schema = pa.schema(kind if has_fields else {VALUE: kind})
     columns = Columns(row_shape, pa.struct(schema))
+
+    def json_value(value: Any) -> Any:
+        text = json_of(value)
+        if has_long_decimals or b"NaN" in text or b"Infinity" in text:  # Few values need the time.
+            return with_json_numbers(root, parsed(text), known)
+        return parsed(text)
 
     def batches() -> Iterator[pa.RecordBatch]:
         count = 0
         with _reading(file, "Avro"):
-            values = (parsed(json_of(value)) for value in container.values())
+            values = map(json_value, container.values())
             while chunk := list(islice(values, READ_ROWS)):
                 if has_fields and None in chunk:
                     raise ValueError(f"row {count + chunk.index(None) + 1} is null, and not a record")
@@ -91,16 +102,21 @@ def _read_avro(file: BinaryIO) -> RowFile:
     return RowFile(pa.RecordBatchReader.from_batches(schema, batches()), Schema("AVRO", container.schema_text, {}))
 
 
-def _with_json_unions(avro: AvroType, kind: Type) -> Type:
-    """Return the type with JSON for each union of several types, in which each value keeps its branch."""
+def _exact_type(avro: AvroType, kind: Type, known: Types) -> Type:
+    """Return the type that keeps all digits of decimals, and the branch of each value of a union."""
     branches = [branch for branch in avro.branches if branch.kind != "null"]
+    if len(branches) > 1 or is_beyond_arrow(avro, known):
+        return JSON
     if branches:
-        return _with_json_unions(branches[0], kind) if len(branches) == 1 else JSON
+        return _exact_type(branches[0], kind, known)
     if types.is_struct(kind):
-        return pa.struct({field.name: _with_json_unions(field.type, kind.field(field.name).type) for field in avro.fields})
+        return pa.struct({field.name: _exact_type(field.type, kind.field(field.name).type, known) for field in avro.fields})
     if types.is_map(kind):
-        return pa.map_(kind.key_type, _with_json_unions(avro.items, kind.item_type))
-    return pa.list_(_with_json_unions(avro.items, kind.value_type)) if types.is_list(kind) else kind
+        return pa.map_(kind.key_type, _exact_type(avro.items, kind.item_type, known))
+    if types.is_list(kind):
+        return pa.list_(_exact_type(avro.items, kind.value_type, known))
+    wide = wide_decimal_of(avro, known)
+    return kind if wide is None else wide
 
 
 @contextmanager

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import json
+import math
 from collections.abc import Callable
 from decimal import Decimal
 from importlib import import_module
@@ -33,6 +34,7 @@ FIELDS: dict[str, Any] = {
     "note": ["null", "long", "string"],
 }
 SCHEMA = {"type": "record", "name": "Order", "fields": [{"name": name, "type": kind} for name, kind in FIELDS.items()]}
+LONG_DIGITS = "1234567890" * 3 + "." + "1234567891" * 3
 ORDERS = [{"id": number, "price": Decimal("9.50"), "sold": NOON, "note": (None, 7, "7")[number % 3]} for number in range(20)]
 
 
@@ -77,6 +79,40 @@ def test_an_avro_file_is_sent_as_json_or_with_its_schema(topic_with: TopicWith, 
     run("produce", topic, "--file", path)
     assert [fastavro.schemaless_reader(io.BytesIO((each.value or b"")[5:]), SCHEMA, None) for each in admin.consume(topic)] == ORDERS * 2
     assert "needs a Parquet, Arrow or Avro file" in run("produce", topic, "--schema", "derive", status=2)[1]
+
+
+POINT = {"type": "record", "name": "Point", "fields": [{"name": "x", "type": "double"}]}
+
+
+def long_decimal(precision: int) -> dict[str, Any]:
+    return {"type": "bytes", "logicalType": "decimal", "precision": precision, "scale": 30}
+
+
+@pytest.mark.parametrize(
+    ("kind", "value", "sent"),
+    [
+        (["null", "long", "double"], math.inf, '"Infinity"'),
+        (["string", "double"], -math.inf, '{"double": "-Infinity"}'),
+        (["float", "double"], ("double", math.nan), '{"double": "NaN"}'),
+        (["string", "double"], "NaN", '"NaN"'),
+        (["long", {"type": "array", "items": POINT}], [{"x": math.inf}], '[{"x": "Infinity"}]'),
+        (["null", POINT], {"x": math.inf}, '{"x": "Infinity"}'),
+        (["null", long_decimal(64)], Decimal(LONG_DIGITS), LONG_DIGITS),
+        (["null", long_decimal(1000)], Decimal("9" * 80 + LONG_DIGITS), "9" * 80 + LONG_DIGITS),
+        ({"type": "array", "items": long_decimal(77)}, [Decimal(LONG_DIGITS)], f"[{LONG_DIGITS}]"),
+    ],
+    ids=range(9),
+)
+def test_every_number_of_an_avro_file_is_sent(kind: Any, value: Any, sent: str, topic_with: TopicWith, admin: Admin, tmp_path: Path) -> None:
+    schema = SCHEMA | {"fields": [{"name": "n", "type": kind}]}
+    with (path := tmp_path / "a.avro").open("wb") as file:
+        fastavro.writer(file, schema, [{"n": value}])
+    fastavro.schemaless_writer(encoded := io.BytesIO(), schema, {"n": value})
+    run("produce", topic := topic_with(), "--file", path)
+    run("produce", topic, "--file", path, "--schema", "derive")
+    as_json, as_avro = (record.value or b"" for record in admin.consume(topic))
+    assert as_json.decode() == f'{{"n": {sent}}}'
+    assert as_avro[5:] == encoded.getvalue()
 
 
 def test_an_avro_file_of_polars_needs_no_name(topic_with: TopicWith, tmp_path: Path) -> None:

@@ -21,8 +21,8 @@ from raftlog.registry.formats.avro_types import AvroField, AvroType
 from .connect_decimals import with_avro_bytes_decimal, with_struct_decimal
 from .evolution import Changes, Default
 from .shapes import Shape, double_of, list_shape, map_shape, single_of
-from .simple_values import exact_double, fitting
-from .types import DEPTH_MAX, FIELDS_MAX, JSON, MIXED, UNKNOWN, Type, common_type, decimal_for, is_number
+from .simple_values import Convert, exact_double, fitting
+from .types import DECIMAL_DIGITS_MAX, DEPTH_MAX, FIELDS_MAX, JSON, MIXED, UNKNOWN, WIDE_DECIMAL_DIGITS_MAX, Type, common_type, decimal_for, is_number
 
 BYTES: Final = Shape(pa.binary(), lambda text: text.encode("latin-1"))
 SIMPLE: Final = {
@@ -206,6 +206,15 @@ def _double_of_decimal(text: str) -> float:
     return exact_double(Raw(text.encode()))
 
 
+def wide_decimal_of(avro: AvroType, known: Types) -> Type | None:
+    """Return the type of 256 bits for a decimal that needs it and fits it."""
+    if not isinstance(known.logical[avro], ExactNumber):
+        return None
+    precision, scale = avro.properties["precision"], avro.properties.get("scale", 0)
+    is_wide = DECIMAL_DIGITS_MAX < precision <= WIDE_DECIMAL_DIGITS_MAX
+    return pa.decimal256(precision, scale) if is_wide else None
+
+
 def simple_shape(avro: AvroType, known: Types) -> Shape:
     """Return the shape of a type that has no other types in it."""
     logical, name = known.logical[avro], str(avro.properties.get("logicalType"))
@@ -214,7 +223,10 @@ def simple_shape(avro: AvroType, known: Types) -> Shape:
     if isinstance(logical, ExactNumber):
         scale = avro.properties.get("scale", 0)
         kind = decimal_for(whole_digits=avro.properties["precision"] - scale, scale=scale)
-        return Shape(kind, lambda text: fitting(Decimal(text), kind), others={pa.float64(): _double_of_decimal})
+        others: dict[Type, Convert] = {pa.float64(): _double_of_decimal}
+        if (wide := wide_decimal_of(avro, known)) is not None:
+            others[wide] = lambda text: fitting(Decimal(text), wide)
+        return Shape(kind, lambda text: fitting(Decimal(text), kind), others=others)
     if name not in TIMES:
         return SIMPLE["string"]
 

@@ -15,6 +15,7 @@ JSON: Final = pa.json_()  # The type of all values that no other type holds.
 MIXED: Final = pa.large_string()  # Text beside numbers or other values. Its column is a string, without quotes.
 UNKNOWN: Final = pa.null()  # No value of the column is known yet.
 NO_FIELDS: Final = pa.struct([])
+WIDE_DECIMAL_DIGITS_MAX: Final = 76  # Arrow has so many in 256 bits, which only files get.
 SHARED_SCALE_MAX: Final = 20  # A decimal with too many digits keeps so many after its point.
 DEPTH_MAX: Final = 12  # Values that are nested more deeply become JSON.
 FIELDS_MAX: Final = 2000  # The limit for one schema, with nested fields. Further objects are JSON.
