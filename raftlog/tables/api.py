@@ -139,9 +139,10 @@ def write(
     key_columns = _key_columns(key)
     with _connect("raftlog.write", bootstrap_servers, client_config, timeout_s) as client, ExitStack() as stack:
         from .frames import stream_of
-        from .writing import Rows, with_partition_column
+        from .sinks.written_back import as_topic_rows
+        from .writing import Rows
 
-        rows = Rows(with_partition_column(stack.enter_context(stream_of(frame))), key_columns)
+        rows = Rows(as_topic_rows(stack.enter_context(stream_of(frame))), key_columns)
         exists = _check_topic(client, one_name(topic, "topic"), may_be_missing=create)  # No schema is registered for a wrong name.
         named = named_partitioner(partitioner, client.session().properties)
         partitioner = choose_partitioner(partitioner, client.session().properties)

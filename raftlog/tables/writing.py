@@ -17,7 +17,7 @@ from raftlog.records.codec import Part, Schema, SchemaId
 from raftlog.records.reader import Events
 from raftlog.records.text import ANY_PARTITION, NOW, Record, Refuse
 
-from .columns import KEY, OF_RECORD, OFFSET, PARTITION, RAW_VALUE, TIMESTAMP, TOMBSTONE, TOPIC_PARTITION
+from .columns import KEY, OF_RECORD, PARTITION, RAW_VALUE, TIMESTAMP, TOMBSTONE
 from .decoding import kind_of
 from .formats.types import UNKNOWN, VALUE
 from .frame_schema import derive_schema
@@ -165,15 +165,6 @@ class Rows:
     def _check_types(self, *, has_extensions: bool) -> None:
         for field in self.stream.schema:
             _check_type(field, field.name, has_extensions=has_extensions)
-
-
-def with_partition_column(stream: pa.RecordBatchReader) -> pa.RecordBatchReader:
-    """Give the rows of a sink's Iceberg table the column `_partition` again, so that their keys stay in their partitions."""
-    schema = stream.schema
-    if PARTITION in schema.names or any(schema.names.count(name) != 1 for name in (TOPIC_PARTITION, OFFSET)):
-        return stream
-    schema = schema.set(schema.get_field_index(TOPIC_PARTITION), schema.field(TOPIC_PARTITION).with_name(PARTITION))
-    return pa.RecordBatchReader.from_batches(schema, (pa.record_batch(batch.columns, schema=schema) for batch in stream))
 
 
 def _other_forms(forms: Mapping[str, RowForms], row: int, part: str) -> Iterator[tuple[SchemaId, bytes]]:

@@ -16,6 +16,7 @@ import pytest
 from confluent_kafka.schema_registry import Schema, SchemaRegistryClient
 from deltalake import write_deltalake
 
+import raftlog
 from raftlog import Admin, Record
 from raftlog.tables.sinks import sink as sinks
 from raftlog.tables.sinks.delta import DeltaStore
@@ -355,6 +356,35 @@ def test_a_table_is_partitioned_by_day_and_by_a_column(lake: Lake, topic_with: T
     assert lake.sink(topic, *options) == []
     assert "by day and city; --partition-by can't change" in lake.refusal(topic, "--partition-by", "day", status=2)
     assert "is partitioned by city" in lake.refusal(topic, "--types", "city=json")
+
+
+def test_no_type_is_advised_that_a_partition_refuses(lake: Lake, topic_with: TopicWith, admin: Admin) -> None:
+    topic = topic_with(*numbered(1))
+    lake.sink(topic, "--partition-by", "n")
+    admin.produce(topic, numbered("2", "three"))
+    lake.sink(topic)
+    digits, word = lake.errors.column("_error")
+    assert "partitioned by n, so only a new table with --types n=string would hold it" in word
+    assert digits.endswith("; --types n=long would hold it")
+    lake.sink(topic, "--types", "n=long", "--repair")
+    assert lake.column() == [1, 2]
+
+
+def test_the_days_of_a_table_are_not_written_back(lake: Lake, topic_with: TopicWith, admin: Admin) -> None:
+    value = {"at": "2026-02-03T23:00:00Z", "_day": "mine"}
+    topic, copy = topic_with(json.dumps(value)), topic_with()
+    lake.sink(topic, "--types", "at=timestamp", "--partition-by", "day", "--partition-by", "day(at)")
+    raftlog.write(copy, lake.read())
+    if lake.form == "iceberg":  # It has no columns for the days, which would explain the name.
+        value["_day_"] = value.pop("_day")
+    assert [json.loads(record.value or b"") for record in admin.consume(copy)] == [value]
+
+
+def test_a_field_with_other_days_is_written_back(lake: Lake, topic_with: TopicWith, admin: Admin) -> None:
+    topic, copy = topic_with('{"_day": "2020-01-01"}'), topic_with()
+    lake.sink(topic, "--types", "_day=date")
+    raftlog.write(copy, lake.read())
+    assert [record.value for record in admin.consume(copy)] == [b'{"_day": "2020-01-01"}']
 
 
 def test_small_files_are_merged_in_their_partitions(lake: Lake, topic_with: TopicWith, admin: Admin, monkeypatch: pytest.MonkeyPatch) -> None:

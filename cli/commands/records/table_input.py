@@ -31,12 +31,13 @@ def table_rows(source: BinaryIO, kind: str, layout: Layout, encoding: str | None
         raise InvalidArgument(f"{source.name} is {kind}, which excludes --csv, --json-lines, --key-separator, --tombstones and --encoding")
     with needed_for(kind, extra="tables"):
         from raftlog.tables.row_files import read_rows
-        from raftlog.tables.writing import Rows, with_partition_column
+        from raftlog.tables.sinks.written_back import as_topic_rows
+        from raftlog.tables.writing import Rows
     file = read_rows(source, kind)
     key_columns = None
     if layout.key_field is not None:
         key_columns = [layout.key_field] if layout.key_field in file.rows.schema.names else layout.key_field.split(",")
-    return Rows(with_partition_column(file.rows), key_columns, layout.key, layout.headers, layout.partition, print_error), file.schema
+    return Rows(as_topic_rows(file.rows), key_columns, layout.key, layout.headers, layout.partition, print_error), file.schema
 
 
 def registry_for_rows(session: CommandSession, stack: ExitStack, topic: str, url: str | None, schema: Path | None) -> SchemaRegistry | None:

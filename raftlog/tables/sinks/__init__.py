@@ -12,6 +12,7 @@ widening.py       the wider types and new names that a young table may take
 late_fields.py    the fields of a young table that began with text
 retyping.py       converts the rows that a table has
 partitions.py     partitions by day or by a column
+written_back.py   gives the rows of a table the columns of their topic again
 
 Tables
 store.py          what both formats do: commits rows with their offsets

@@ -18,14 +18,14 @@ from raftlog.records.declared_types import text_of_place
 
 from .. import SAMPLE_DEFAULT
 from ..columns import HEADERS
-from ..declared import Wanted, as_option
+from ..declared import Wanted
 from ..formats.misfits import declaration_of
 from ..formats.places import simple_types, type_at
 from ..formats.types import MIXED, VALUE
 from .late_fields import may_have_fields, records_in
 from .layout import Layout
-from .reading import Growth, LayoutReader, RowMisfit
-from .retyping import changes_between, retyped_rows
+from .reading import Growth, LayoutReader, RowMisfit, advice_for
+from .retyping import changed_partition_column, changes_between, retyped_rows
 from .store import Store
 from .widening import widened
 
@@ -147,11 +147,9 @@ class ColumnChoice:
 
     def _obstacle(self, layout: Layout) -> str | None:
         """Return why the committed rows can't take this layout, or None. It reads the columns that would change."""
+        if (column := changed_partition_column(self._reader.layout, layout)) is not None:
+            return f"the table is partitioned by {column}, so this column can't change"
         changes = changes_between(self._reader.layout, layout)
-        partition_columns = {field.column for field in layout.partition_by}
-        for change in changes:
-            if change.old_name in partition_columns:
-                return f"the table is partitioned by {change.old_name}, so this column can't change"
         in_table = [change.named(self._store.column_name) for change in changes]
         for rows in self._store.tables([change.old_name for change in changes]):
             try:
@@ -167,5 +165,5 @@ class ColumnChoice:
         self._change(layout)
         for place, kind in simple_types(layout.values.type):
             if kind == MIXED and type_at(before.values.type, place) != MIXED:
-                fix = as_option(declaration_of(place, pa.float64()))
+                fix = advice_for(layout, declaration_of(place, pa.float64()))
                 self._warn(f"{self._store.place}: {text_of_place(place)} has strings, so its numbers are stored as text; {fix} would make numbers")

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from functools import lru_cache, partial
 from typing import NamedTuple
 
 import numpy as np
@@ -11,6 +13,7 @@ import pyarrow as pa
 from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.records.codec import Part, SchemaId
 from raftlog.records.conversion import PARTS, subject_of
+from raftlog.records.declared_types import parse_declaration
 from raftlog.records.registry import SchemaRegistry
 
 from ..client import NO_REGISTRY, TableClient
@@ -31,6 +34,7 @@ from .bad_records import with_errors
 from .late_fields import with_fields, without_whole
 from .layout import REFUSALS, TEXT_KEYS, Fields, Layout, column_of, refusals_of
 from .partitions import unfit_for_partitions
+from .retyping import changed_partition_column
 from .store import Store
 from .widening import renamed, with_same_columns
 
@@ -79,7 +83,8 @@ class LayoutReader:
             raise ClientError(f"the records of {self._store.place} have schemas; name their registry with --registry")
         codec = None if registry is None else registry.codec
         origin = Origin(part, subject_of(self._topic.name, part), codec, self._versions[part], binary_format(fields.schema))
-        option = as_option if part == "value" else option_for_keys(as_option)
+        advice = lru_cache(partial(advice_for, self.layout))  # Each bad record asks for it.
+        option = advice if part == "value" else option_for_keys(advice)
         return Decoder(origin, fields.type, is_whole=fields.is_whole, declared=frozenset(fields.declared), option=option)
 
     def first_layout(self, sample: Iterable[pa.RecordBatch], wanted: Wanted, warn: Callable[[str], None]) -> Layout | None:
@@ -188,6 +193,18 @@ class LayoutReader:
                 refusals = refusals_of(rows[name]).items()
                 rows = with_errors(rows, {row: f"the column {name} can't hold the value: {problem}" for row, problem in refusals})
             return rows, _for_table(rows)
+
+
+def advice_for(layout: Layout, declaration: str) -> str:
+    """Return the option for a declaration, and say so if this table would refuse it."""
+    option = as_option(declaration)
+    if not layout.partition_by:
+        return option
+    with suppress(InvalidArgument):
+        declared = Wanted(parse_declaration([declaration])).resolve(lambda: None)
+        if (column := changed_partition_column(layout, layout.declaring(declared))) is not None:
+            return f"the table is partitioned by {column}, so only a new table with {option}"
+    return option
 
 
 def _for_table(rows: pa.RecordBatch) -> pa.RecordBatch:

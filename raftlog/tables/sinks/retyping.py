@@ -41,6 +41,13 @@ class Change(NamedTuple):
         return self._replace(old_name=name_in_table(self.old_name), name=name_in_table(self.name))
 
 
+def changed_partition_column(old: Layout, new: Layout) -> str | None:
+    """Return a column that would change, though it partitions the table and so can't."""
+    partition_columns = {field.column for field in new.partition_by}
+    changed = (change.old_name for change in changes_between(old, new))
+    return next((name for name in changed if name in partition_columns), None)
+
+
 def changes_between(old: Layout, new: Layout) -> list[Change]:
     """New fields follow the old ones, so a field keeps its position, also under a new name."""
     names = [distinct(each.values.type.names, reserved=OF_RECORD) for each in (old, new)]
