@@ -15,6 +15,7 @@ confinement.py  keeps a query from files and addresses                   duckdb_
 query_thread.py waits for DuckDB, and interrupts it                      sql_text.py     statements, SHOW TABLES and `_headers['name']`
 sql_csv.py      the local CSV files of a query                           sql_completion.py  completes names in the shell
 sql_times.py    the times that DuckDB can't compute with           sql_uses.py     the columns that a query uses as numbers
+sql_strings.py  keeps numbers from being compared as text                sql_overflow.py the column at which a query overflows
 
 Writing
 writing.py      rows as records                                          rows.py         Arrow's values as JSON
@@ -25,7 +26,7 @@ targets.py      keys and values as JSON for a schema                     record_
 row_forms.py    tries older versions of a schema                         absent_fields.py   nulls that mean "no such field"
 row_files.py    Arrow and Avro files                                     split_keys.py   keys in several partitions, for `latest`
 frame_schema.py derives an Avro schema from a frame                      frame_values.py Arrow's types in those of Avro, and back
-frame_table.py  gives a topic the types of its frames again
+frame_table.py  gives a topic the types of its frames again              avro_numbers.py infinity and long decimals in Avro files
 sinks/          copies a topic into Delta Lake or Iceberg
 
 The reader's rule: a value is never rounded, moved to another row or silently made null. A record that does not fit keeps its bytes and the reason.

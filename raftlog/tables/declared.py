@@ -12,7 +12,7 @@ from pyarrow import types
 
 from raftlog.client.errors import InvalidArgument
 from raftlog.records.codec import Schema, format_of
-from raftlog.records.declared_types import FORMS, ITEM, SUBJECT, ColumnType, Declaration, Place, parse_declaration, parse_place, parse_type
+from raftlog.records.declared_types import FORMS, SUBJECT, ColumnType, Declaration, Place, parse_declaration, parse_place, parse_type
 from raftlog.records.formats.problems import Mismatch
 from raftlog.text.shell import shell_command
 
@@ -20,6 +20,7 @@ from .columns import KEY, OF_RECORD
 from .formats.places import Places, covers, parts_of, simple_types, type_at, with_type_at
 from .formats.types import DECIMAL_DIGITS_MAX, JSON, NO_FIELDS, UNKNOWN, VALUE, Type, fields_of
 from .origin import shape_of
+from .sql_uses import TableUses, name_in_query
 
 if TYPE_CHECKING:
     from raftlog.records.registry import SchemaRegistry
@@ -61,8 +62,7 @@ class Wanted:
     option: Callable[[str], str] = as_option_of_sql
     arrow_columns: Mapping[Place, Type] = field(default_factory=dict)
     json_names: frozenset[str] = frozenset()  # A query uses the fields with these names as JSON.
-    compared_names: frozenset[str] = frozenset()  # It compares these by size, or computes with them.
-    number_names: frozenset[str] = frozenset()  # It uses these only as numbers.
+    uses: TableUses = field(default_factory=TableUses)
 
     def resolve(self, find_registry: Callable[[], SchemaRegistry | None]) -> Declared:
         """Raises ClientError."""
@@ -73,7 +73,7 @@ class Wanted:
                 raise InvalidArgument(f"{place[0]} is a column of every topic; only {KEY} and the fields of values have declared types")
         schema = self.declaration.schema(find_registry)
         fields = NO_FIELDS if schema is None else _fields_of(schema)
-        return Declared(columns, schema, fields, self.json_names, self.compared_names, self.number_names)
+        return Declared(columns, schema, fields, self.json_names, self.uses)
 
 
 @dataclass(frozen=True)
@@ -84,8 +84,7 @@ class Declared:
     schema: Schema | None = None
     schema_fields: Type = NO_FIELDS
     json_names: frozenset[str] = frozenset()
-    compared_names: frozenset[str] = frozenset()
-    number_names: frozenset[str] = frozenset()
+    uses: TableUses = field(default_factory=TableUses)
 
     def of_values(self) -> Declared:
         return replace(self, columns={place: kind for place, kind in self.columns.items() if place[0] != KEY})
@@ -105,8 +104,7 @@ class Declared:
 
     def is_used_as_json(self, place: Place) -> bool:
         """True if a query takes this field for JSON, and no type is declared for it."""
-        names = [step for step in place if step != ITEM]
-        return bool(names) and names[-1].lower() in self.json_names and not covers(self.places, place)
+        return name_in_query(place) in self.json_names and not covers(self.places, place)
 
     def over(self, fields: Type) -> Type:
         """Return these fields with the declared types. Those that they lack are added."""

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import json
+import os
 import re
 import tempfile
 from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import replace
 from datetime import datetime
+from functools import cache
+from itertools import chain, islice
 from pathlib import Path
 from threading import Lock
 from typing import Any, Final, NamedTuple
@@ -32,15 +35,30 @@ from .duckdb_types import check_exportable, with_json
 from .query_thread import QueryThread
 from .scan import count_of
 from .sql_csv import csv_views
+from .sql_overflow import OVERFLOW, Operand, Operands, Overflow, spooled, warning_of
 from .sql_uses import ColumnUses
 from .table import Cut, Misfits, TopicTable, progress_of
 
 OFFLINE: Final = {"autoinstall_known_extensions": False, "autoload_known_extensions": False, "python_enable_replacements": False}
 RESULT_ROWS: Final = 8192  # The size of a batch of the result.
+ATTEMPTS_MAX: Final = 5  # Each attempt after an overflow widens one more column.
+ANY_TOPIC: Final = ""  # It takes the declarations that name no topic.
 WRONG_QUERY: Final = (duckdb.ParserException, duckdb.BinderException, duckdb.CatalogException)
 NO_TABLE: Final = re.compile(r"Catalog Error: Table with name (.+) does not exist!")
 NO_COLUMN: Final = re.compile(r"Binder Error: (Referenced column .* not found|.* does not have a column named|Could not find key)")
 NO_EXTENSION: Final = re.compile(r"(.* exists in the \w+ extension)\.\n")
+
+
+class Request(NamedTuple):
+    """The arguments of `query` that all its attempts have in common."""
+
+    text: str
+    registry: str | None
+    sample: int
+    latest: Sequence[str]
+    types: Sequence[str]
+    is_one_of_several: bool
+    confined_bytes: int | None
 
 
 @contextmanager
@@ -64,7 +82,55 @@ def query(
     With `confined_bytes`, the query reads only topics, and DuckDB has that much memory. `check` is called for each batch, and several
     times a second while DuckDB computes. It may raise to end the query. A query that `is_one_of_several` need not read the topics in `latest`.
     """
-    scans = Scans(client, warn, progress)
+    warn = cache(warn)  # Each attempt has the same warnings.
+    request = Request(text, registry, sample, latest, types, is_one_of_several, confined_bytes)
+    widened: list[Operand] = []
+    overflows: list[Overflow] = []
+    with ExitStack() as stack:
+        while True:
+            try:
+                rows = stack.enter_context(_attempt(client, request, widened, Scans(client, warn, progress), check))
+                break
+            except Overflow as overflow:
+                overflows.append(overflow)
+                operand = overflow.operand
+                if operand is None or not operand.may_widen or len(overflows) == ATTEMPTS_MAX or _reads_pipe(request):
+                    raise overflows[0] from None
+                widened.append(operand)
+            except InvalidArgument:
+                if not overflows:
+                    raise
+                raise overflows[0] from None  # A function does not take the wider type.
+        for operand in widened:
+            warn(warning_of(operand))
+        yield rows
+
+
+def check_options(client: TableClient, *, latest: Sequence[str], types: Sequence[str], registry: str | None) -> None:
+    """Raise ClientError if these arguments of `query` are wrong whatever the query is."""
+    topics = client.topic_names()
+    for name in latest:
+        if not _topics_among([[name]], topics):
+            raise InvalidArgument(f"the latest records of {name!r} are wanted, but there is no such topic")
+    named = {text.partition(":")[0] for text in types}.intersection(topics)
+    for topic in sorted(named) or [ANY_TOPIC]:
+        wanted = wanted_by_topic(types, read=[topic], topics=topics)
+        wanted[topic].resolve(lambda: client.registry(registry))
+
+
+def _reads_pipe(request: Request) -> bool:
+    """True if the query names a file that can be read only once."""
+    names = [token.name for token in sql_text.tokens_of(request.text) if token.is_string]
+    paths = filter(os.path.exists, names if request.confined_bytes is None else ())
+    return any(not os.path.isfile(path) and not os.path.isdir(path) for path in paths)
+
+
+@contextmanager
+def _attempt(
+    client: TableClient, request: Request, widened: Sequence[Operand], scans: Scans, check: Callable[[], None]
+) -> Iterator[pa.RecordBatchReader]:
+    """Run a query, which computes with wider types for the `widened` fields. Raises Overflow."""
+    text, confined_bytes, warn = request.text, request.confined_bytes, scans.warn
     with ExitStack() as stack:
         spill = stack.enter_context(tempfile.TemporaryDirectory(prefix="raftlog-sql-")) if confined_bytes is None else ""
         stack.callback(scans.warn_of_misfits)
@@ -85,17 +151,18 @@ def query(
                 text = sql_text.select_of_names(sorted(topic for topic in topics if not topic.startswith("__")))
             tables = _tables_in(database, text, topics, is_confined=confined_bytes is not None)
             names = _topics_among(tables.names, topics)
-            text = _rewritten(database, text, tables, topics, Path(spill) if spill else None, warn)
-            latest = [(_topics_among([[name]], topics) or [name])[0] for name in latest]
-            if unused := set(latest) - set(topics if is_one_of_several else names):
+            text = _rewritten(database, text, tables, topics, widened, Path(spill) if spill else None, warn)
+            latest = [(_topics_among([[name]], topics) or [name])[0] for name in request.latest]
+            if unused := set(latest) - set(topics if request.is_one_of_several else names):
                 raise InvalidArgument(f"the latest records of {min(unused)!r} are wanted, but the query reads no such topic")
-            wanted = wanted_by_topic(types, read=names, topics=topics)
+            wanted = wanted_by_topic(request.types, read=names, topics=topics)
             json_names = sql_text.names_used_as_json(sql_text.tokens_of(text))
             for topic in [client.find(name) for name in names]:
-                of_topic = replace(wanted[topic.name], json_names=json_names, compared_names=tables.uses.compared, number_names=tables.uses.numbers)
-                table = client.open(topic, scans, registry=registry, sample=sample, wanted=of_topic, is_for_sql=True)
+                of_topic = replace(wanted[topic.name], json_names=json_names, uses=tables.uses.of_table(topic.name))
+                table = client.open(topic, scans, registry=request.registry, sample=request.sample, wanted=of_topic, is_for_sql=True)
                 database.register(topic.name, TopicDataset(table, scans, is_latest=topic.name in latest))
-                scans.is_sampled |= count_of(topic.offsets) > sample
+                scans.is_sampled |= count_of(topic.offsets) > request.sample
+                scans.operands.choose(topic.name, table.schema, tables.uses, widened)
             result = thread.compute(lambda: database.sql(text))
             check_exportable(result)
             sql_types = result.types
@@ -109,12 +176,19 @@ def query(
         kinds = map(with_json, rows.schema.types, sql_types)
         schema = pa.schema(zip(distinct(map(sql_text.as_written, rows.schema.names)), kinds, strict=True))
 
-        def batches() -> Iterator[pa.RecordBatch]:
+        def computed() -> Iterator[pa.RecordBatch]:
             with scans.own_errors():
                 while (batch := thread.compute(lambda: next(rows, None))) is not None:
                     yield batch.rename_columns(schema.names).cast(schema)
 
-        yield pa.RecordBatchReader.from_batches(schema, batches())
+        # A query can run again only while the caller has none of its rows.
+        batches = computed()
+        if spill and scans.operands.has_wide_decimals:
+            with scans.own_errors():
+                batches = stack.enter_context(spooled(schema, batches, Path(spill, "result.arrows")))
+        elif scans.operands:
+            batches = chain(list(islice(batches, 1)), batches)
+        yield pa.RecordBatchReader.from_batches(schema, batches)
 
 
 def _check_time_zone(database: Any, warn: Callable[[str], None]) -> None:
@@ -136,7 +210,7 @@ class Tables(NamedTuple):
 
 def _tables_in(database: Any, text: str, topics: Sequence[str], *, is_confined: bool) -> Tables:
     """Raises InvalidArgument."""
-    found = Tables([], set(), ColumnUses())
+    found = Tables([], set(), ColumnUses(topics))
 
     def note(node: dict[str, Any]) -> dict[str, Any]:
         if is_confined:
@@ -178,16 +252,23 @@ def _words_in(node: Any) -> Iterator[str]:
         yield from _words_in(inner)
 
 
-def _rewritten(database: Any, text: str, tables: Tables, topics: Sequence[str], folder: Path | None, warn: Callable[[str], None]) -> str:
+def _rewritten(
+    database: Any, text: str, tables: Tables, topics: Sequence[str], widened: Sequence[Operand], folder: Path | None, warn: Callable[[str], None]
+) -> str:
     """Return the query that DuckDB runs, and create what it uses. Without a `folder` for copies, it reads no files. Raises ClientError."""
     tokens = sql_text.tokens_of(text)
     edits = sql_text.header_edits(tokens)
     if edits:
         database.execute(sql_text.HEADER_MACRO).fetchall()
+    if widened:
+        database.execute(sql_text.CAST_MACROS).fetchall()
+    for operand in widened:
+        starts = tables.uses.starts_in_expressions(operand.name, operand.topic)
+        edits += sql_text.cast_edits(tokens, starts, operand.wider_type)
     if folder is not None:
         files = [".".join(parts) for parts in tables.names if not _topics_among([parts], topics)]
         words = {token.name.lower() for token in tokens if not token.is_string and not token.text[0].isdecimal()}
-        edits += sql_text.table_edits(tokens, tables.starts, csv_views(database, files, words, tables.uses.numbers, folder, warn))
+        edits += sql_text.table_edits(tokens, tables.starts, csv_views(database, files, words, tables.uses, folder, warn))
     return sql_text.edited(text, edits)
 
 
@@ -211,6 +292,7 @@ class Scans(Events):
         self._client, self._warn, self._progress = client, warn, progress
         self.topic_names: Sequence[str] = ()  # These two are for the advice in errors.
         self.is_sampled = False  # A topic has more records than its sample.
+        self.operands = Operands()
         self._open: list[Generator[pa.RecordBatch]] = []
         self._misfits: list[Misfits] = []
         self._failure: BaseException | None = None
@@ -245,6 +327,9 @@ class Scans(Events):
             if self._failure is not None:
                 raise self._failure from None
             reason = str(error).partition("\n\nLINE ")[0]
+            if OVERFLOW.search(reason):
+                self._misfits = []  # Their count is incomplete, and the next attempt has its own.
+                raise Overflow(reason, self.operands.most_extreme()) from None
             missing = NO_TABLE.match(reason)
             if missing and missing[1] in self.topic_names:
                 reason = f"the topic {missing[1]} must be named in the query itself, and not in a string"
@@ -279,6 +364,7 @@ class Scans(Events):
         with closing(table.chunks(cut, self, is_decoded=_needs_values(columns, condition))) as chunks:
             for batch, offsets in chunks:
                 misfits.add(batch)  # A field that does not fit is null, so the condition may leave out its row by mistake.
+                self.operands.add(table.topic.name, batch)
                 self._completed += count_of(offsets)
                 self._progress(progress_of(table.topic, self._completed, self._total))
                 if len(batch) and len(found := batch if condition is None else batch.filter(condition)):

@@ -20,6 +20,7 @@ from raftlog.text.tables import Table
 
 from .columns import distinct
 from .sql_text import quoted_name, quoted_string
+from .sql_uses import ColumnUses, TableUses
 
 CSV_NAME: Final = re.compile(r"(?i).+\.[ct]sv(\.(gz|zst|xz|bz2|lz4|zip))?")
 UNNAMED: Final = "column0"  # DuckDB's name for a first column without one, such as the index of pandas.
@@ -36,10 +37,10 @@ class Copy(NamedTuple):
     number_columns: set[str]
 
 
-def csv_views(database: Any, names: Iterable[str], words: Set[str], numbers: Set[str], folder: Path, warn: Callable[[str], None]) -> dict[str, str]:
+def csv_views(database: Any, names: Iterable[str], words: Set[str], uses: ColumnUses, folder: Path, warn: Callable[[str], None]) -> dict[str, str]:
     """Create a view for each name that is a CSV file, and return the views by these names. Raises ClientError.
 
-    `words` are those of the query, in lower case, and `numbers` the columns that it uses only as numbers. `folder` gets copies of the files.
+    `words` are those of the query, in lower case. `folder` gets copies of the files.
     """
     views = {}
     _keep_casts_from_reader(database)
@@ -62,7 +63,7 @@ def csv_views(database: Any, names: Iterable[str], words: Set[str], numbers: Set
             database.execute(f"create schema {schema}; create view {views[name]} as {copy.query}").fetchall()
             casts = []
             for column in sorted(copy.number_columns & _text_columns(database, schema)):
-                kind = _number_type(database, views[name], name, column, warn) if column.lower() in numbers else None
+                kind = _number_type(database, views[name], name, column, uses.of_table(name), warn)
                 if kind is not None:
                     casts.append(f"try_cast({quoted_name(column)} as {kind}) as {quoted_name(column)}")
                 elif column.lower() in words:
@@ -79,16 +80,19 @@ def _keep_casts_from_reader(database: Any) -> None:
         database.execute("set disabled_optimizers = 'type_pushdown'").fetchall()
 
 
-def _number_type(database: Any, view: str, file: str, column: str, warn: Callable[[str], None]) -> str | None:
-    """Return the type for the numbers in a column of text, or None if they are codes. Warn of the other cells, which become null.
+def _number_type(database: Any, view: str, file: str, column: str, uses: TableUses, warn: Callable[[str], None]) -> str | None:
+    """Return the type for the numbers in a column of text, or None if it stays text. Warn of the other cells, which become null.
 
-    Raises InvalidArgument if one of those is a number, too.
+    Raises InvalidArgument if one of those is a number, too, or if the query also needs the text.
     """
+    if column.lower() not in uses.numbers | uses.surely_compared:
+        return None
     name = quoted_name(column)
     query = f"""
         select
             bool_or(regexp_matches(cell, '^0[0-9]')),
             bool_and(is_odd or (regexp_full_match(cell, '[+-]?[0-9]+') and try_cast(cell as bigint) is not null)),
+            count(distinct length(cell)) filter (not is_odd) = 1,
             any_value(cell) filter (is_odd and regexp_full_match(cell, ?)),
             count(*) filter (is_odd),
             min(place) filter (is_odd),
@@ -96,13 +100,19 @@ def _number_type(database: Any, view: str, file: str, column: str, warn: Callabl
         from (select row_number() over () as place, {name} as cell, try_cast({name} as double) is null as is_odd from {view})
         where cell is not null
     """
-    ((has_codes, is_whole, odd_number, odd_count, first_row, first_cell),) = database.execute(query, [NUMBER.pattern]).fetchall()
-    if has_codes:
+    ((has_codes, is_whole, has_one_length, odd_number, odd_count, first_row, first_cell),) = database.execute(query, [NUMBER.pattern]).fetchall()
+    needs_text = column.lower() not in uses.numbers
+    if has_codes or (needs_text and is_whole and has_one_length):
         return None
     if odd_number is not None:
         raise InvalidArgument(
             f"{file}: {column} has numbers such as {quoted(odd_number)}, which would be compared as text; "
             f"convert them, as with replace({name}, ',', '.')::double, or write {name}::varchar"
+        )
+    if needs_text:
+        raise InvalidArgument(
+            f"{file}: {column} has numbers that this query would compare as text; "
+            f"try_cast({name} as double) compares numbers, and {name}::varchar compares text"
         )
     if odd_count:
         warn(

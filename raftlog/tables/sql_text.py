@@ -22,6 +22,12 @@ HEADER_MACRO: Final = f"""
     )[-1], (headers, name) as headers[name]
 """
 HEADER_CALL: Final = re.compile(rf"{HEADER_FUNCTION}\(([^,]+), ('(?:[^']|'')*')\)")
+# These casts are macros, so that the names of a result's columns can be restored.
+CAST_MACROS: Final = """
+    create macro raftlog_double(number) as number::double;
+    create macro raftlog_hugeint(number) as number::hugeint
+"""
+CAST_CALL: Final = re.compile(r"""raftlog_(?:double|hugeint)\(((?:"[^"]*"|[^()"])*)\)""")
 INDEX: Final = re.compile(r"'\s*[+-]?[0-9]+(\.[0-9]*)?\s*'")  # DuckDB takes such a string for a place in the list.
 JSON_FUNCTION: Final = re.compile(r"json_(extract\w*|value|type|keys|exists|contains|structure|array_length|transform\w*|each|tree)|from_json\w*")
 BEFORE_TABLE: Final = ("describe", "desc", "summarize", "show", "table")  # DuckDB's parser does not say where the name after these is.
@@ -127,16 +133,31 @@ def names_used_as_json(tokens: Sequence[Token]) -> frozenset[str]:
                 last -= 3
             names.add(tokens[last].name.lower())
         elif token.text == "(" and JSON_FUNCTION.fullmatch(tokens[place - 1].text.lower()):
-            last = place + 1
-            while last + 2 < len(tokens) and tokens[last + 1].text == ".":
-                last += 2
-            names.add(tokens[last].name.lower())
+            names.add(tokens[_end_of_name(tokens, place + 1)].name.lower())
     return frozenset(names)
 
 
 def as_written(column: str) -> str:
-    """Return the name of a result's column as if there had been no `header_edits`."""
-    return HEADER_CALL.sub(r"\1[\2]", column)
+    """Return the name of a result's column as if there had been no edits."""
+    return HEADER_CALL.sub(r"\1[\2]", CAST_CALL.sub(r"\1", column))
+
+
+def cast_edits(tokens: Sequence[Token], starts: Collection[int], kind: str) -> list[Edit]:
+    """Return the edits that give the columns at these places to one of CAST_MACROS."""
+    edits = []
+    for place, token in enumerate(tokens):
+        if token.start in starts:
+            end = tokens[_end_of_name(tokens, place)].end
+            edits += [Edit(token.start, token.start, f" raftlog_{kind}("), Edit(end, end, ")")]
+    return edits
+
+
+def _end_of_name(tokens: Sequence[Token], first: int) -> int:
+    """Return the index of the last part of a name with dots."""
+    last = first
+    while last + 2 < len(tokens) and tokens[last + 1].text == ".":
+        last += 2
+    return last
 
 
 def table_edits(tokens: Sequence[Token], starts: Collection[int], replacements: Mapping[str, str]) -> list[Edit]:
@@ -144,9 +165,7 @@ def table_edits(tokens: Sequence[Token], starts: Collection[int], replacements: 
     edits = []
     for place, token in enumerate(tokens):
         if token.start in starts or (place > 0 and tokens[place - 1].text.lower() in BEFORE_TABLE):
-            last = place
-            while last + 2 < len(tokens) and tokens[last + 1].text == ".":
-                last += 2
+            last = _end_of_name(tokens, place)
             name = ".".join(part.name for part in tokens[place : last + 1 : 2])
             if name in replacements:
                 edits.append(Edit(token.start, tokens[last].end, f" {replacements[name]} "))

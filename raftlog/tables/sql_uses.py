@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
-from typing import Any, Final, TypeAlias
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+from typing import Any, Final, NamedTuple, TypeAlias
+
+from raftlog.records.declared_types import ITEM, Place
 
 from .formats.simple_values import PLAIN_NUMBER
 
@@ -13,47 +16,134 @@ Node: TypeAlias = dict[str, Any]  # A part of a query that DuckDB has parsed.
 NUMBER_FUNCTION: Final = re.compile(
     r"[-+*/%^]|//|\*\*|min|max|least|greatest|sum|avg|mean|median|abs|round|floor|ceil|(approx_)?quantile\w*|stddev\w*|var_\w+|variance"
 )
+BY_ORDER: Final = re.compile(r"min|max|least|greatest|median|quantile(_disc)?")  # These also take text.
+ARITHMETIC: Final = re.compile(r"[-+*]|abs|stddev\w*|var_\w+|variance")  # These may overflow.
+SAME_VALUE: Final = ("nullif", "ifnull", "trim")
 BY_SECOND_ARGUMENT: Final = ("arg_min", "arg_max", "argmin", "argmax", "min_by", "max_by")
 ANY_TYPE_FUNCTIONS: Final = ("count", "typeof", "first", "last", "any_value", "list", "lag", "lead", *BY_SECOND_ARGUMENT)
 BY_SIZE: Final = re.compile(r"COMPARE_(LESSTHAN|GREATERTHAN|BETWEEN|NOT_BETWEEN)\w*")
 
 
+class Reference(NamedTuple):
+    """A column as a query names it, in lower case. `table` is empty if the query does not say."""
+
+    table: str
+    name: str
+
+
+class TableUses(NamedTuple):
+    """How a query may use the columns of one table, by their names in lower case."""
+
+    compared: frozenset[str] = frozenset()  # It sorts these, compares them by size, or computes.
+    numbers: frozenset[str] = frozenset()  # It does not also cast these, or use them as text.
+    surely_compared: frozenset[str] = frozenset()  # No expression has taken one of these names.
+    computed: frozenset[str] = frozenset()  # It does with these what text does not allow.
+    compared_with_strings: frozenset[str] = frozenset()  # It has a number in quotes as a limit.
+
+
+def name_in_query(place: Place) -> str:
+    """Return the name by which the uses know a field. The items of a list have that of the list."""
+    names = [step for step in place if step != ITEM]
+    return names[-1].lower() if names else ""
+
+
 class ColumnUses:
-    """How a query uses its columns. They are known only by their names, in lower case, without their tables."""
+    """How a query uses its columns. They are known by their names, and not by their scopes."""
 
-    def __init__(self) -> None:
-        self._as_numbers: set[str] = set()
-        self._as_text: set[str] = set()
+    def __init__(self, topics: Iterable[str]) -> None:
+        self._topics = {topic.lower() for topic in topics}
+        self._as_numbers: set[Reference] = set()
+        self._as_text: set[Reference] = set()
+        self._computed: set[Reference] = set()
+        self._with_strings: set[Reference] = set()
+        self._in_arithmetic: set[str] = set()
         self._aliases: dict[str, str] = {}
+        self._expression_names: set[str] = set()
+        self._tables: defaultdict[str, set[str]] = defaultdict(set)  # By their aliases.
+        self._references: dict[int, Reference] = {}  # By their starts in the text.
+        self._bare_starts: set[int] = set()
 
-    @property
-    def compared(self) -> frozenset[str]:
-        """The columns that the query sorts, compares by size, or computes with."""
-        return self._with_originals(self._as_numbers)
+    def of_table(self, table: str) -> TableUses:
+        compared = self._names(self._as_numbers, table)
+        return TableUses(
+            compared=compared,
+            numbers=compared - self._names(self._as_text, table),
+            surely_compared=compared - self._expression_names,
+            computed=self._names(self._computed, table),
+            compared_with_strings=self._names(self._with_strings, table),
+        )
 
-    @property
-    def numbers(self) -> frozenset[str]:
-        """Those of them that it does not also cast, or use as text."""
-        return self.compared - self._with_originals(self._as_text)
+    def is_in_arithmetic(self, name: str) -> bool:
+        return name in self._with_originals(self._in_arithmetic)
+
+    def starts_in_expressions(self, name: str, table: str) -> list[int]:
+        """Return where the text has a column, unless it only selects, groups, sorts or casts it."""
+        return [start for start, reference in self._references.items() if start not in self._bare_starts and name in self._names([reference], table)]
+
+    def _names(self, references: Iterable[Reference], table: str) -> frozenset[str]:
+        """Leave out the columns that the query takes from other topics."""
+        own = {table.lower()}
+        return self._with_originals({each.name for each in references if own <= self._tables.get(each.table, own)})
 
     def _with_originals(self, names: set[str]) -> frozenset[str]:
         return frozenset(names | {self._aliases[name] for name in names if name in self._aliases})
 
     def add(self, node: Node) -> None:
         """Take each node of the query, in any order."""
-        if node.get("class") == "COLUMN_REF" and node.get("alias"):
-            self._aliases[node["alias"].lower()] = node["column_names"][-1].lower()
-        self._as_numbers.update(_names_of(list(_sorted_by(node))))
+        self._add_names(node)
+        self._add_starts(node)
+        self._as_numbers.update(_references_of(_sorted_by(node)))
         operands = _operands_of(node)
-        function = str(node.get("function_name", "")).lower()
+        function = _function_of(node)
+        is_comparison = BY_SIZE.fullmatch(str(node.get("type"))) is not None
+        if ARITHMETIC.fullmatch(function):
+            self._in_arithmetic.update(_names_within(operands))
         if function in BY_SECOND_ARGUMENT:
-            self._as_numbers.update(_names_of(operands[1:2]))
+            self._as_numbers.update(_references_of(operands[1:2]))
         elif any(map(_is_word, operands)) or node.get("class") == "CAST":
-            self._as_text.update(_names_of(operands))
-        elif NUMBER_FUNCTION.fullmatch(function) or BY_SIZE.fullmatch(str(node.get("type"))):
-            self._as_numbers.update(_names_of(operands))
+            self._as_text.update(_references_of(operands))
+        elif NUMBER_FUNCTION.fullmatch(function) or is_comparison:
+            self._add_comparison(operands, needs_numbers=not is_comparison and not BY_ORDER.fullmatch(function))
         elif function and function not in ANY_TYPE_FUNCTIONS:
-            self._as_text.update(_names_of(operands))
+            self._as_text.update(_references_of(operands))
+
+    def _add_comparison(self, operands: list[Node], *, needs_numbers: bool) -> None:
+        references = _references_of(operands)
+        kinds = {operand["literal"].get("kind") for operand in operands if operand.get("literal")}
+        self._as_numbers.update(references)
+        if "STRING" in kinds:
+            self._with_strings.update(references)
+        if needs_numbers or kinds - {"STRING"}:
+            self._computed.update(references)
+
+    def _add_names(self, node: Node) -> None:
+        alias = str(node.get("alias") or "").lower()
+        if node.get("type") == "BASE_TABLE":
+            table = node["table_name"].lower()
+            if table in self._topics:  # Another table may be a query of any topic.
+                self._tables[alias or table].add(table)
+        elif alias and node.get("class") == "COLUMN_REF":
+            self._aliases[alias] = _reference_of(node).name
+        elif alias and node.get("class"):
+            # `max(price) as price` still compares the column, but `price::double as price` does not.
+            compared = _references_of(_operands_of(node)) if BY_ORDER.fullmatch(_function_of(node)) else []
+            if alias not in (reference.name for reference in compared):
+                self._expression_names.add(alias)
+        self._expression_names.update(str(each["key"]).lower() for each in node.get("replace_list") or ())
+        self._expression_names.update(name.lower() for name in node.get("column_name_alias") or ())
+
+    def _add_starts(self, node: Node) -> None:
+        if node.get("class") == "COLUMN_REF" and "query_location" in node:
+            self._references[node["query_location"]] = _reference_of(node)
+        bare = [*(node.get("select_list") or ()), *(node.get("group_expressions") or ()), *_sorted_by(node)]
+        if node.get("class") == "CAST" or _function_of(node) in ANY_TYPE_FUNCTIONS:
+            bare += _operands_of(node)
+        columns = [each for each in bare if each.get("class") == "COLUMN_REF"]
+        self._bare_starts.update(column.get("query_location", -1) for column in columns)
+
+
+def _function_of(node: Node) -> str:
+    return str(node.get("function_name", "")).lower()
 
 
 def _operands_of(node: Node) -> list[Node]:
@@ -69,13 +159,36 @@ def _sorted_by(node: Node) -> Iterator[Node]:
     selected = dict(enumerate(node.get("select_list") or (), 1))
     for modifier in node.get("modifiers") or ():
         for expression in _sorted_by(modifier):
+            if expression.get("class") == "STAR":  # This is ORDER BY ALL.
+                yield from selected.values()
             position = _constant_of(expression, "INTEGER") or ""
             if position.isdecimal() and int(position) in selected:
                 yield selected[int(position)]
 
 
-def _names_of(expressions: list[Node]) -> list[str]:
-    return [each["column_names"][-1].lower() for each in expressions if each.get("class") == "COLUMN_REF"]
+def _reference_of(column: Node) -> Reference:
+    *outer, name = (part.lower() for part in column["column_names"])
+    return Reference(outer[0] if outer else "", name)
+
+
+def _references_of(expressions: Iterable[Node]) -> list[Reference]:
+    """Return the columns whose values these expressions have, also through `coalesce` and its like."""
+    found = []
+    for expression in expressions:
+        if expression.get("class") == "COLUMN_REF":
+            found.append(_reference_of(expression))
+        elif expression.get("type") == "OPERATOR_COALESCE" or _function_of(expression) in SAME_VALUE:
+            found += _references_of(_operands_of(expression))
+    return found
+
+
+def _names_within(expressions: list[Node]) -> Iterator[str]:
+    """Yield the columns in these expressions. Those in further arithmetic are known already."""
+    for expression in expressions:
+        if expression.get("class") == "COLUMN_REF":
+            yield _reference_of(expression).name
+        elif not ARITHMETIC.fullmatch(_function_of(expression)):
+            yield from _names_within(_operands_of(expression))
 
 
 def _constant_of(expression: Node, kind: str) -> str | None:

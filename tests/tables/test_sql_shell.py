@@ -107,6 +107,26 @@ def test_a_script_in_place_of_the_query_names_the_option(tmp_path: Path) -> None
     assert "raftlog sql --file" in run("sql", tmp_path / "report.sql", status=2)[1]
 
 
+@pytest.mark.parametrize(
+    ("option", "problem"),
+    [
+        ("--latest=order", "no such topic"),
+        ("--types=city=txt", "txt"),
+        ("--types=orders:city=txt", "txt"),
+        ("--types=order:city=string", "does not exist"),
+        ("--types=missing.avsc", "missing.avsc"),
+    ],
+)
+def test_the_shell_does_not_start_with_a_wrong_option(option: str, problem: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    started = []
+    monkeypatch.setattr("raftlog_cli.commands.records.sql.is_typed", lambda: True)
+    monkeypatch.setattr("raftlog_cli.commands.records.sql_shell.Shell.run", lambda shell: started.append(shell))
+    assert problem in run("sql", option, status=1 if option.endswith(".avsc") else 2)[1]
+    assert not started
+    run("sql", "--latest=ORDERS", "--types=orders:city=string", "--types=quantity=double")
+    assert started
+
+
 def test_topics_and_columns_are_completed() -> None:
     completer = Completer(lambda: ["orders", "shop.cities", "shoes"], lambda topic: ["quantity", "unit price"] if topic == "orders" else ["land"])
     assert completer.matches("or", before="select * from ", after="") == ["orders"]
@@ -157,6 +177,8 @@ def test_the_shell_completes_remembers_and_outlives_errors(terminal: Terminal, t
     assert '{"earlier": 42}' in terminal.answer("\x10\n")  # Ctrl-P is the same as the arrow up.
     terminal.answer("from ord\t\n", until="...> ")
     assert '{"quantity": 2}' in terminal.answer("select distinct quan\t;\n")
+    assert '{"name": "orders"}' in terminal.answer(".tables\n")
+    assert ".schema is no command" in terminal.answer(".schema orders\n")
     assert "does not exist" in terminal.answer("from nothing;\n")
     terminal.answer("select 1 as started; select sum(range) from range(1000000000000);\n", until='{"started": 1}')
     terminal.process.send_signal(signal.SIGINT)

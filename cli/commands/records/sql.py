@@ -81,10 +81,11 @@ def sql(
     with needed_for("raftlog sql", extra="tables"):
         from raftlog.tables import files
         from raftlog.tables.client import TableClient
+        from raftlog.tables.sql import check_options
         from raftlog.tables.sql import query as run_query
     if output is not None:
         files.check_new(output)
-    is_shell = query is None and file is None and sys.stdin.isatty()
+    is_shell = query is None and file is None and is_typed()
     statements = [] if is_shell else statements_of(query, file)
     if output is not None and len(statements) != 1:
         raise InvalidArgument("--output needs exactly one query")
@@ -120,6 +121,7 @@ def sql(
     warn_for_reader(session.properties, print_error)
     with raising_on_hangup(), connect(TableClient, session) as client:
         if is_shell:
+            check_options(client, latest=latest or (), types=types or (), registry=registry)
             run_shell(client, run, registry=registry, sample=sample)
         for number, statement in enumerate(statements, 1):
             try:
@@ -129,6 +131,11 @@ def sql(
                     print_error(f"statement {number} of {len(statements)} has failed")
                 raise
             sys.stdout.flush()  # CSV is written past the buffer of the other forms.
+
+
+def is_typed() -> bool:
+    """True if the input comes from a terminal."""
+    return sys.stdin.isatty()
 
 
 def statements_of(query: str | None, file: Path | None) -> list[str]:
@@ -150,7 +157,6 @@ def statements_of(query: str | None, file: Path | None) -> list[str]:
 
 
 def run_shell(client: TableClient, run: Callable[[str], None], *, registry: str | None, sample: int) -> None:
-    """Raises ClientError if the cluster can't be reached at the start."""
     from raftlog.tables.sql_completion import Completer
 
     from .sql_shell import Shell
@@ -159,7 +165,6 @@ def run_shell(client: TableClient, run: Callable[[str], None], *, registry: str 
         table = client.open(client.find(topic), Silence(), registry=registry, sample=min(sample, COMPLETION_SAMPLE))
         return list(table.schema.names)
 
-    client.topic_names()
     Shell(run, Completer(client.topic_names, columns_of)).run()
 
 

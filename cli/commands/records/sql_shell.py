@@ -22,6 +22,8 @@ NEXT_PROMPT: Final = "...> "
 HISTORY_FILE: Final = "sql_history"  # It is beside the profiles.
 EXIT_WORDS: Final = ("exit", "quit", ".exit", ".quit", "\\q")
 HELP_WORDS: Final = ("help", ".help", "\\?")
+TABLES_WORDS: Final = (".tables", "\\dt", "\\d")
+COMMAND_SIGNS: Final = (".", "\\")  # The commands of other shells begin so, and have no semicolon.
 HELP: Final = f"End each statement with a semicolon. SHOW TABLES lists the topics, and Tab completes names. {END_OF_INPUT_KEYS} or `exit` ends."
 
 
@@ -68,6 +70,10 @@ class Shell:
         if word in HELP_WORDS:
             print_text(HELP, file=sys.stderr)
             return True
+        if word in TABLES_WORDS:
+            line = "show tables;"
+        elif word.startswith(COMMAND_SIGNS):
+            raise ClientError(f"{word.split()[0]} is no command; SHOW TABLES lists the topics, and DESCRIBE their columns")
         statements, self._unfinished = split_statements(f"{self._unfinished}{line}\n")
         for statement in statements:
             self._completer.note(statement)

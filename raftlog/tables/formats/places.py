@@ -31,6 +31,20 @@ def type_at(kind: Type, place: Place) -> Type:
     return kind
 
 
+def values_at(array: pa.Array, place: Place) -> pa.Array:
+    """Return the values of a field. They are one for each row, unless it is in a list or a map."""
+    for step in place:
+        kind = array.type
+        if types.is_struct(kind):
+            array = array.flatten()[kind.get_field_index(step)]
+        elif types.is_map(kind):
+            entries = pa.list_(pa.struct([kind.key_field, kind.item_field]))
+            _, array = array.cast(entries).flatten().flatten()
+        else:
+            array = array.flatten()
+    return array
+
+
 def with_type_at(kind: Type, place: Place, inner: Type) -> Type:
     """Return a type that has `inner` at this place. The structs and lists on the way are added."""
     if not place:
