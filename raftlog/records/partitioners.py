@@ -14,6 +14,8 @@ DEFAULT: Final = "librdkafka"
 BY_CLIENT: Final = {"java": "murmur2_random", "librdkafka": "consistent_random"}
 OF_LIBRDKAFKA: Final = ("random", "consistent", "consistent_random", "murmur2", "murmur2_random", "fnv1a", "fnv1a_random")
 
+# librdkafka chooses the partition of each record that is sent. The hashes here serve only warnings.
+
 MURMUR_SEED: Final = 0x9747B28C
 MURMUR_FACTOR: Final = 0x5BD1E995
 WORD: Final = 2**32 - 1

@@ -1,4 +1,8 @@
-"""The rows of a table that was read from a topic return to their partitions, as far as the topic that gets them has these."""
+"""Sends the rows of a table back to the partitions that they were read from.
+
+A new topic gets the partitions that the rows need. If an existing topic has too few, the keys
+choose the partitions instead, with a warning.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +24,8 @@ if TYPE_CHECKING:
 
 AHEAD_RECORDS_MAX: Final = 50_000  # The first records are held back, to see whether the topic has all their partitions.
 AHEAD_BYTES_MAX: Final = 16 * 2**20
-KEYS_COMPARED: Final = range(10, 200)  # Fewer keys may agree with a partitioner by chance.
+KEYS_COMPARED_MIN: Final = 10  # Fewer keys may agree with a partitioner by chance.
+KEYS_COMPARED_MAX: Final = 200
 
 
 @dataclass(frozen=True)
@@ -39,14 +44,14 @@ class Placement:
     def placed(self, records: Iterable[Record], session: Session, producer: Producer, topic: str) -> Iterator[Record]:
         """Return the records with partitions that the topic has. Raises ClientError, and so does the iterator."""
         if self.is_topic_new and may_add_partitions(session, topic):
-            records = self._compared(iter(records), topic, None)
+            records = self._warn_of_partitioner(iter(records), topic, None)
             return with_partitions(session, producer, topic, records, note=self.note, is_table=True)
         with Brokers(session) as brokers:
             (described,) = brokers.retry(lambda: brokers.metadata([topic])).topics
         partition_count = len(described.partitions)
-        return self._compared(within(iter(records), topic, partition_count, self.warn), topic, partition_count)
+        return self._warn_of_partitioner(within(iter(records), topic, partition_count, self.warn), topic, partition_count)
 
-    def _compared(self, records: Iterator[Record], topic: str, partition_count: int | None) -> Iterator[Record]:
+    def _warn_of_partitioner(self, records: Iterator[Record], topic: str, partition_count: int | None) -> Iterator[Record]:
         """Yield the records, and warn if the named partitioner would choose other partitions. A new topic has no count yet."""
         if self.partitioner is not None:
             ahead = _first_of(records)
@@ -63,7 +68,11 @@ class Placement:
 
 
 def within(records: Iterator[Record], topic: str, partition_count: int, warn: Callable[[str], None]) -> Iterator[Record]:
-    """Yield the records for a topic with so many partitions. If it has too few, the keys choose them."""
+    """Yield the records for a topic with this number of partitions.
+
+    If the first records need more partitions, the keys choose for all records, so that no key is
+    split. If only a later record needs more, the keys choose only for records like that one.
+    """
     ahead = _first_of(records)
     needed_count = 1 + max((record.partition for record in ahead), default=ANY_PARTITION)
     is_kept = needed_count <= partition_count
@@ -83,6 +92,7 @@ def within(records: Iterator[Record], topic: str, partition_count: int, warn: Ca
 
 
 def _first_of(records: Iterator[Record]) -> list[Record]:
+    """Take the first records out of the iterator, up to the limits. The caller must send them."""
     first = []
     size_bytes = 0
     for record in islice(records, AHEAD_RECORDS_MAX):
@@ -94,9 +104,9 @@ def _first_of(records: Iterator[Record]) -> list[Record]:
 
 
 def _are_hashed(records: Sequence[Record], partition_count: int) -> bool:
-    """True if one of the usual partitioners gives these keys their partitions in a topic with so many."""
+    """True if Java's or librdkafka's hash puts these keys where they are, with this partition count."""
     places = {record.key: record.partition for record in records if record.key and record.partition != ANY_PARTITION}
-    compared = list(islice(places.items(), KEYS_COMPARED.stop))
-    if len(compared) < KEYS_COMPARED.start:
+    compared = list(islice(places.items(), KEYS_COMPARED_MAX))
+    if len(compared) < KEYS_COMPARED_MIN:
         return False
     return any(all(choose(key, partition_count) == partition for key, partition in compared) for choose in (java_partition, librdkafka_partition))

@@ -73,7 +73,11 @@ class RowForms:
         self._older_texts: dict[SchemaId, Texts | None] = {}
 
     def others(self, row: int) -> Iterator[tuple[SchemaId, bytes]]:
-        """Yield other forms of a row with their schemas. Each means the same as the row. Raises ClientError."""
+        """Yield other forms of a row with their schemas. The first one that fits is sent.
+
+        Each means the same as the row, except the last, which has Avro's defaults in place of nulls.
+        Raises ClientError.
+        """
         versions = self._versions
         if versions is None or not versions.has_other_forms:
             return

@@ -10,7 +10,11 @@ import pyarrow as pa
 
 
 class SplitKeys:
-    """It compares hashes, because a set of all keys would take half as much memory again as `latest` itself."""
+    """Counts the keys that are in several partitions, and keeps one as an example.
+
+    It compares hashes, because a set of all keys would add half to the memory of `latest`. Hashes
+    may collide, so the count is an upper limit, and the example is confirmed with the key itself.
+    """
 
     def __init__(self, live_keys: Mapping[int, Collection[bytes]]) -> None:
         """`live_keys` has for each partition the keys whose last record there is no tombstone."""
@@ -51,6 +55,7 @@ class SplitKeys:
         )
 
     def _note(self, key: bytes, *more_partitions: int) -> None:
+        """Keep a key as the example, if there is none yet and it really is in several partitions."""
         if self._example:
             return
         partitions = sorted({*more_partitions, *(partition for partition, keys in self._live_keys.items() if key in keys)})

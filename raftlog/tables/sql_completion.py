@@ -31,7 +31,11 @@ class Completer:
         self._recent_statements: list[str] = []
 
     def note(self, statement: str) -> None:
-        """Remember a statement. People type columns before `from`, so those of its topics are offered until the next one names its own."""
+        """Remember a statement, and forget the answers of the cluster.
+
+        People type columns before `from`. So until a statement names a topic, the columns come from
+        the topics of the recent statements.
+        """
         self._recent_statements = [statement, *self._recent_statements][:RECENT_TOPICS_MAX]
         self._topics = None
         self._columns.clear()

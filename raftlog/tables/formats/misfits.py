@@ -25,7 +25,11 @@ NAMES: Final = {pa.bool_(): "boolean", pa.binary(): "binary", pa.date32(): "date
 
 
 class Misfit(str):
-    """The reason why a field does not fit, with the type that it needs."""
+    """The reason why a field does not fit, with the type that it needs.
+
+    It is a string, so readers treat it like any other reason. The sink uses its attributes to widen
+    a column.
+    """
 
     __slots__ = ("is_evolved", "needed", "place", "value")
 

@@ -16,6 +16,18 @@ partitions.py     partitions by day or by a column
 Tables
 store.py          what both formats do: commits rows with their offsets
 delta.py, iceberg.py    the formats, each with an extra of its own
+
+Terms
+main table      The table that the user has named. The table of bad records lies beside it.
+layout          The types with which records are decoded. The table stores them for later starts.
+state           The layout, the offsets and the counters that each commit stores with its rows.
+young table     A table with fewer than 10,000 rows, which the sink may rewrite to change a type.
+                The manual calls it small.
+rewrite         One commit that replaces all rows of a table.
+whole values    Values that are text or bytes. They have no fields, and fill the column `value`.
+misfit          A field of one record that its column can't hold.
+MIXED           The type of a field with text beside numbers or booleans. It is stored as text.
+place           For a Store, its path or name. For a field, the names that lead to it.
 """
 
 from typing import Final

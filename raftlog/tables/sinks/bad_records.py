@@ -17,7 +17,7 @@ from .store import TOPIC_ID
 ERRORS: Final = pa.schema([*UNDECODED, (ERROR, pa.string()), (RAW_KEY, pa.binary()), (RAW_VALUE, pa.binary()), (TOPIC_ID, pa.string())])
 REASONS_MAX: Final = 5  # The limit for one commit.
 VALUES: Final = r"""'[^']*['…]|"[^"]*["…]|-?\b[0-9][0-9.eE+-]*"""  # Reasons that differ only in these are the same.
-ODD_TIME: Final = r"(^|; )the timestamp -?[0-9]+ is not within"
+ODD_TIME: Final = r"(^|; )the timestamp -?[0-9]+ is not within"  # See `TopicTable.decoded`.
 
 
 class Reason(NamedTuple):
@@ -36,7 +36,11 @@ def bad_rows(rows: pa.RecordBatch, raw: pa.RecordBatch, topic_id: str) -> pa.Rec
 
 
 def records_of(bad: pa.Table) -> pa.RecordBatch:
-    """Return the records that these rows were made of. The table lacks times outside the years 1 to 9999, so those are left out."""
+    """Return the records that these rows were made of.
+
+    A record with a time outside the years 1 to 9999 is left out. Its row has null for that time,
+    so it would seem to fit, and a repair would add it without its time.
+    """
     bad = bad.filter(pc.invert(pc.match_substring_regex(bad[ERROR], ODD_TIME)))
     times_ms = pc.divide(bad[TIMESTAMP].cast(pa.int64()), 1000).fill_null(NO_TIME)
     columns = [bad[PARTITION], bad[OFFSET], times_ms, bad[RAW_KEY], bad[RAW_VALUE], bad[HEADERS]]

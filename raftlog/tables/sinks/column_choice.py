@@ -41,7 +41,11 @@ class Fitted(NamedTuple):
 
 
 class ColumnChoice:
-    """Its methods raise ClientError and Overtaken."""
+    """Changes the layout of one table for its records. Its methods raise ClientError and Overtaken.
+
+    A rewrite converts only committed rows. So the rows in memory are committed first, by
+    `_is_young`, and only then does `_obstacle` check that every row can take the new layout.
+    """
 
     def __init__(
         self, reader: LayoutReader, store: Store, *, change: Callable[[Layout], None], commit: Callable[[], None], warn: Callable[[str], None]
@@ -49,7 +53,7 @@ class ColumnChoice:
         """`change` commits a layout, and makes it that of the reader. `commit` commits the rows that wait."""
         self._reader, self._store = reader, store
         self._change, self._commit, self._warn = change, commit, warn
-        self._is_grown_up = False
+        self._is_large = False
         self._has_warned_of_objects = False
 
     def create(self, layout: Layout) -> None:
@@ -90,14 +94,20 @@ class ColumnChoice:
         return Fitted(rows, min((each.row for each in misfits if each.misfit.is_evolved), default=None))
 
     def _layout_with_fields(self, raw: pa.RecordBatch) -> Layout | None:
-        """Return a new layout for a young table of text or bytes, if its rows and these records together would give a new table fields."""
+        """Return a layout with fields for a young table of text or bytes, or None if it stays so.
+
+        The cheap checks come first, because a table of text gets here with every chunk.
+        """
         layout = self._reader.layout
-        is_chosen = layout.values.declared or any(field.column == VALUE for field in layout.partition_by)
-        if not layout.values.is_whole or is_chosen or not layout.may_widen or self._is_grown_up or not may_have_fields(raw):
+        if not layout.values.is_whole or not layout.may_widen or self._is_large:
             return None
-        self._is_grown_up = self._store.row_count() >= YOUNG_ROWS_MAX
-        # The records alone come first, because the look at the rows needs a commit.
-        if self._is_grown_up or self._reader.layout_with_fields([raw]) is None or not self._is_young():
+        is_partitioned_by_value = any(field.column == VALUE for field in layout.partition_by)
+        if layout.values.declared or is_partitioned_by_value or not may_have_fields(raw):
+            return None
+        self._is_large = self._store.row_count() >= YOUNG_ROWS_MAX
+        if self._is_large or self._reader.layout_with_fields([raw]) is None:
+            return None
+        if not self._is_young():  # This commits, so the table then has all earlier rows.
             return None
         earlier = map(records_in, self._store.tables([VALUE, HEADERS]))
         return self._reader.layout_with_fields(chain(earlier, [raw]))
@@ -106,7 +116,7 @@ class ColumnChoice:
         """A large table of text does not get fields."""
         if self._has_warned_of_objects or not self._reader.layout.values.is_whole:
             return
-        may_change = self._reader.layout.may_widen and not self._is_grown_up
+        may_change = self._reader.layout.may_widen and not self._is_large
         if not may_change and 2 * pc.starts_with(raw["value"], '{"').true_count > len(raw):
             self._has_warned_of_objects = True
             self._warn(
@@ -115,6 +125,7 @@ class ColumnChoice:
             )
 
     def _grow(self, growth: Growth) -> None:
+        """Adopt the best layout if that needs no rewrite or the table allows one. Else add columns."""
         if growth.best == growth.additive or (self._is_young() and self._obstacle(growth.best) is None):
             self._adopt(growth.best)
             return
@@ -123,10 +134,15 @@ class ColumnChoice:
             self._warn(f"{self._store.place}: the schema has renamed {text_of_place((*outer, old))} to {new}; earlier rows keep the old column")
 
     def _widen(self, misfits: list[RowMisfit]) -> bool:
-        """Widen each column that can hold its first misfit then. Return False if there is none."""
+        """Widen each column at most once, for its first misfit that a wider type would hold.
+
+        Return False if no column has changed. Otherwise the caller must decode the records again.
+        """
         layout = before = self._reader.layout
-        tried = set()
-        for _, part, misfit in misfits if layout.may_widen else ():
+        if not layout.may_widen:
+            return False
+        tried = set()  # Each attempt reads the column from the table, so like misfits share one.
+        for _, part, misfit in misfits:
             fields = layout.fields_of(part)
             is_unchanged = type_at(fields.type, misfit.place) == type_at(before.fields_of(part).type, misfit.place)
             attempt = (part, misfit.place, misfit.needed, type(misfit.value))
@@ -140,10 +156,11 @@ class ColumnChoice:
         return layout != before
 
     def _is_young(self) -> bool:
-        if self._reader.layout.may_widen and not self._is_grown_up:
+        """True if the sink may rewrite the table by itself. This commits the rows, to count them."""
+        if self._reader.layout.may_widen and not self._is_large:
             self._commit()
-            self._is_grown_up = self._store.row_count() >= YOUNG_ROWS_MAX
-        return self._reader.layout.may_widen and not self._is_grown_up
+            self._is_large = self._store.row_count() >= YOUNG_ROWS_MAX
+        return self._reader.layout.may_widen and not self._is_large
 
     def _obstacle(self, layout: Layout) -> str | None:
         """Return why the committed rows can't take this layout, or None. It reads the columns that would change."""
@@ -161,6 +178,7 @@ class ColumnChoice:
         return None
 
     def _adopt(self, layout: Layout) -> None:
+        """Commit a layout unless the table has it. Warn of columns that now store numbers as text."""
         before = self._reader.layout
         if layout == before and self._store.state is not None:
             return

@@ -9,6 +9,7 @@ raftlog:topics          the number of topic ids that the table has rows of; this
 raftlog:N:id            a hash of a topic's id
 raftlog:N:partitions    the number of its partitions
 raftlog:N:PARTITION     the next offset
+raftlog:epoch:PARTITION the leader epoch before that offset of the first topic, see `_epoch_number`
 
 A commit that replaces the rows can't set properties. It has its layout in the metadata of the column `_offset`.
 """
@@ -151,6 +152,7 @@ class DeltaStore(Store):
         return rows
 
     def _rewrite(self, state: State, convert: Callable[[pa.Table], pa.Table]) -> None:
+        """The first commit has the rows and the layout. A second copies the layout to its property."""
         assert self.state is not None
         if self._maps_columns:
             raise ValueError("the sink can't rewrite a table with column mapping")
@@ -214,7 +216,10 @@ class DeltaStore(Store):
 
 
 def _epoch_number(epoch: int, offset: int) -> int:
-    """An earlier release moves the offset and leaves this number. So it has the offset's low bits, and counts only with them."""
+    """Pack a leader epoch and the low bits of its offset into one number.
+
+    An earlier release moves the offset, but leaves this number. The bits show that it is stale.
+    """
     return (epoch + 1) * EPOCH_FACTOR + offset % EPOCH_FACTOR
 
 

@@ -1,4 +1,14 @@
-"""Gives fields to a young table whose first values were text or bytes, such as one line that was sent to try the topic."""
+"""Gives fields to a young table whose first values were text or bytes.
+
+One line that was sent to try a topic must not make its table text for good. The column `value` has
+the exact bytes of each record, so the rows can be decoded again, without the topic:
+
+1. `ColumnChoice` surveys the committed rows and the new records, and chooses the fields.
+2. One rewrite replaces `value` with these fields and `_whole_value`.
+
+No value is lost: a row gets either all its fields, or keeps its value in `_whole_value`. Such a row
+can't become a bad record, because no commit covers both tables.
+"""
 
 from __future__ import annotations
 
@@ -26,14 +36,20 @@ def may_have_fields(raw: pa.RecordBatch) -> bool:
 
 
 def records_in(rows: pa.Table) -> pa.RecordBatch:
-    """Return the values and the headers of rows with the column `value`, as records."""
-    given = {"value": rows[VALUE], "headers": rows[HEADERS]}
-    columns = [given[field.name].combine_chunks().cast(field.type) if field.name in given else pa.nulls(len(rows), field.type) for field in RAW]
+    """Return rows with the column `value` as records. Only what decoding a value needs is filled."""
+    # A header may name the schema.
+    known = {"value": rows[VALUE], "headers": rows[HEADERS]}
+    columns = []
+    for field in RAW:
+        if field.name in known:
+            columns.append(known[field.name].combine_chunks().cast(field.type))
+        else:
+            columns.append(pa.nulls(len(rows), field.type))
     return pa.record_batch(columns, schema=RAW)
 
 
-def without_whole(fields: Fields) -> Fields:
-    """Return the fields to which those of the records are added."""
+def whole_value_as_field(fields: Fields) -> Fields:
+    """Return the one field `_whole_value`, with the type of `value`. The new fields follow it."""
     return Fields(pa.struct({WHOLE_VALUE_COLUMN: fields.type[0].type}))
 
 
@@ -42,13 +58,17 @@ def with_fields(fields: Fields, decoder: Decoder, store: Store, rows: pa.Table) 
     decoded, reasons = decoder.decode(records_in(rows))
     names = distinct(fields.type.names, reserved=OF_RECORD)
     columns = {name: column for name, column in zip(names, decoded, strict=True) if column.type != UNKNOWN}
-    is_unfit = columns.pop(WHOLE_VALUE_COLUMN).is_valid().to_numpy(zero_copy_only=False, writable=True)
+    # A value stays whole if it has a field with the name of that column, if it does not fit the
+    # fields, or if the table can't store one of them.
+    own_field = columns.pop(WHOLE_VALUE_COLUMN)
+    is_unfit = own_field.is_valid().to_numpy(zero_copy_only=False, writable=True)
     is_unfit[list(reasons)] = True
     for column in columns.values():
         is_unfit[list(refusals_of(column))] = True
-    indexes = np.arange(len(rows))
+    indexes = np.arange(len(rows))  # A masked index takes a null.
     whole = rows[VALUE].take(pa.array(indexes, mask=~is_unfit))
     rows = rows.set_column(rows.schema.get_field_index(VALUE), WHOLE_VALUE_COLUMN, whole)
     for name, column in columns.items():
-        rows = rows.append_column(store.column_name(name), column_of(column.take(pa.array(indexes, mask=is_unfit))))
+        fitting = column.take(pa.array(indexes, mask=is_unfit))
+        rows = rows.append_column(store.column_name(name), column_of(fitting))
     return rows

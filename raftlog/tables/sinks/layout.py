@@ -49,7 +49,7 @@ class Fields(NamedTuple):
     """The reader's types for the keys or the values. A field is UNKNOWN, and has no column yet, until one record has a value for it."""
 
     type: Type = NO_FIELDS
-    is_whole: bool = False  # They are text or bytes.
+    is_whole: bool = False  # True for text or bytes. The only field is then `value`.
     has_schemas: bool = False
     declared: tuple[Place, ...] = ()  # The user has chosen the types of these fields.
     schema: Schema | None = None  # The declared schema.
@@ -61,6 +61,7 @@ class Fields(NamedTuple):
 
     @property
     def fits_first_version(self) -> bool:
+        """True if version 1 of the layout can store these fields."""
         has_new_types = any(kind == MIXED or (kind == UNKNOWN and len(place) > 1) for place, kind in simple_types(self.type))
         return not has_new_types and not self.declared and self.schema is None
 
@@ -112,9 +113,9 @@ class Layout(NamedTuple):
 
     keys: Fields = Fields()
     values: Fields = Fields()
-    may_widen: bool = False  # Tables of version 1 have promised that no type changes by itself.
+    may_widen: bool = False  # False for a table that began with version 1: no type changes by itself.
     partition_by: tuple[PartitionField, ...] = ()
-    rewrite_count: int = 0  # So often were the rows written again with other types or names.
+    rewrite_count: int = 0  # The number of rewrites that have changed types or names.
 
     def fields_of(self, part: Part) -> Fields:
         return self.keys if part == "key" else self.values
@@ -127,7 +128,7 @@ class Layout(NamedTuple):
         return type_at(self.keys.type, (VALUE,))
 
     def declaring(self, declared: Declared) -> Layout:
-        """Raises InvalidArgument."""
+        """Return this layout with the declared types of keys and values. Raises InvalidArgument."""
         keys = self.keys
         if declared.of_keys().columns:
             keys = (TEXT_KEYS if keys == Fields() else keys).declaring(declared.of_keys())

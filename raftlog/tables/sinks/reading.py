@@ -28,7 +28,7 @@ from ..scan import Topic
 from ..table import TopicTable
 from ..unpacking import unpack
 from .bad_records import with_errors
-from .late_fields import with_fields, without_whole
+from .late_fields import whole_value_as_field, with_fields
 from .layout import REFUSALS, TEXT_KEYS, Fields, Layout, column_of, refusals_of
 from .partitions import unfit_for_partitions
 from .store import Store
@@ -99,7 +99,7 @@ class LayoutReader:
         _, survey = surveys
         if not survey.has_mostly_fields and not survey.has_schemas:
             return None
-        values = without_whole(self.layout.values).grown(survey, joins_names=self._store.JOINS_NAMES)
+        values = whole_value_as_field(self.layout.values).grown(survey, joins_names=self._store.JOINS_NAMES)
         return self.layout._replace(values=values)
 
     def rows_with_fields(self, rows: pa.Table) -> pa.Table:
@@ -107,7 +107,11 @@ class LayoutReader:
         return with_fields(self.layout.values, self._decoders["value"], self._store, rows)
 
     def growth(self, raw: pa.RecordBatch, rows: pa.RecordBatch) -> Growth | None:
-        """Return None unless these records have errors, a new schema or the first key. Then decode them again."""
+        """Return the layouts with the new fields of these records, which were decoded as `rows`.
+
+        Only an error, a new schema or the first key can need a column; otherwise return None.
+        If there is a result, the decoders may have changed, so decode the records again.
+        """
         is_telling = rows[ERROR].is_valid()
         if self.layout.keys == Fields():
             is_telling = pa.array(np.asarray(is_telling) | np.asarray(raw["key"].is_valid()))

@@ -4,6 +4,11 @@ No commit covers both tables. So each keeps the number of repaired records:
 - the main table raises its number in the commit that adds them, which fails if another repair was faster;
 - the table of bad records takes that number in the commit that removes them.
 If the first number is higher, a repair has not ended, and its records are in both tables.
+
+`Sink._repair` therefore takes these steps, and may be killed after each:
+1. `finish_earlier` removes the records that are in both tables, so that they are not added twice.
+2. The sink decodes `records`, and commits those that fit to the main table.
+3. `remove` takes them out of the table of bad records.
 """
 
 from __future__ import annotations
@@ -44,8 +49,8 @@ class Repair:
         ends = dict(self._main.state.offsets)
         for rows in self._rows(None):
             partitions = rows[PARTITION].to_pylist()
-            is_behind = rows[OFFSET].to_numpy() < np.array([ends.get(partition, 0) for partition in partitions])
-            yield records_of(rows.filter(is_behind))
+            row_ends = np.array([ends.get(partition, 0) for partition in partitions])
+            yield records_of(rows.filter(rows[OFFSET].to_numpy() < row_ends))
 
     def remove(self, added: Sequence[pa.Table]) -> None:
         """Remove the records with these partitions and offsets, after the main table has committed them."""
@@ -65,6 +70,7 @@ class Repair:
         self._errors.rewrite(errors._replace(topic_id=self._topic_id, repaired_count=main.repaired_count), without_added)
 
     def _rows(self, columns: Sequence[str] | None) -> Iterator[pa.Table]:
+        """Yield the bad records of this topic id, with the reader's name for `_partition`."""
         names = {self._errors.column_name(PARTITION): PARTITION}
         for rows in self._errors.tables(columns):
             if len(own := rows.filter(pc.equal(rows[TOPIC_ID], self._topic_id))):
@@ -72,7 +78,7 @@ class Repair:
 
 
 def _identities(rows: pa.Table) -> pa.Table:
-    """A join matches no nulls, and a record may have no time."""
+    """Return the first columns, which are IDENTITY. No time is -1, because a join matches no nulls."""
     columns = rows.columns[: len(IDENTITY)]
     return pa.table([column.cast(pa.int64()).fill_null(-1) for column in columns], list(IDENTITY))
 

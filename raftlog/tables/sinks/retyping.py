@@ -42,7 +42,10 @@ class Change(NamedTuple):
 
 
 def changes_between(old: Layout, new: Layout) -> list[Change]:
-    """New fields follow the old ones, so a field keeps its position, also under a new name."""
+    """Return the columns that need a rewrite to get from one layout to the other.
+
+    Fields are paired by position: new ones follow the old ones, and a renamed one keeps its place.
+    """
     names = [distinct(each.values.type.names, reserved=OF_RECORD) for each in (old, new)]
     pairs = zip(*names, old.values.type, new.values.type, strict=False)
     changes = [Change(old_name, name, before.type, after.type) for old_name, name, before, after in pairs]
@@ -69,12 +72,16 @@ def _is_same_container(old: Type, new: Type) -> bool:
 
 
 def _parts(old: Type, new: Type) -> Iterator[Change]:
+    """Pair the fields or the items of two nested types by position. A pair may be unchanged."""
     for (old_name, before), (name, after) in zip(parts_of(old).items(), parts_of(new).items(), strict=False):
         yield Change(old_name, name, before, after)
 
 
 def retyped_rows(changes: Sequence[Change], rows: pa.Table) -> pa.Table:
-    """Other columns stay, also those of other programs. Raises ValueError with the reason if a value does not fit."""
+    """Return the rows with these changes. Other columns stay, also those of other programs.
+
+    Raises ValueError with the reason if a value does not fit.
+    """
     for change in changes:
         if change.old_name in rows.schema.names:
             try:
@@ -91,6 +98,7 @@ def _retyped(array: pa.Array, old: Type, new: Type) -> pa.Array:
     if not _differs(old, new):
         return array
     if types.is_list(new) and not types.is_list(old) and old not in (JSON, UNKNOWN):
+        # Each value becomes a list with one item, as when Protobuf makes a field repeated.
         offsets = pa.array(np.concatenate(([0], np.cumsum(array.is_valid()))), pa.int32())
         items = _retyped(array.drop_null(), old, new.value_type)
         return pa.ListArray.from_arrays(offsets, items, mask=array.is_null())

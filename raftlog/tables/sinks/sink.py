@@ -15,7 +15,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Final
+from typing import Final, NoReturn
 
 import numpy as np
 import pyarrow as pa
@@ -95,11 +95,41 @@ class _Stopped(Exception):
     """The caller has asked the sink to stop."""
 
 
-class _Doubt(ClientError):
-    """This error counts only if it lasts for DOUBT_S."""
+class _PossiblyStale(ClientError):
+    """A broker with stale metadata may have caused this error, so the sink retries for DOUBT_S."""
+
+
+class _Failures:
+    """The errors since the last successful step. They decide when the sink stops retrying."""
+
+    def __init__(self, *, waits_for_outages: bool) -> None:
+        self._waits_for_outages = waits_for_outages
+        self._since_s: float | None = None
+        self._stale_since_s: float | None = None  # Since then, stale metadata could explain each.
+
+    @property
+    def is_empty(self) -> bool:
+        return self._since_s is None
+
+    def clear(self) -> None:
+        self._since_s = self._stale_since_s = None
+
+    def may_retry(self, error: Exception) -> bool:
+        """Record an error. Return False if the errors have lasted too long."""
+        now_s = time.monotonic()
+        if self._since_s is None:
+            self._since_s = now_s
+        if isinstance(error, _PossiblyStale | NotFound | UnknownEpoch):
+            if self._stale_since_s is None:
+                self._stale_since_s = now_s
+            return now_s - self._stale_since_s <= DOUBT_S
+        self._stale_since_s = None
+        return self._waits_for_outages or now_s - self._since_s <= DOUBT_S
 
 
 class _Watch(Events):
+    """Turns the events of the scanner into warnings and exceptions of the sink."""
+
     def __init__(self, warn: Callable[[str], None]) -> None:
         self._warn = warn
         self.is_stopped: Callable[[], bool] = lambda: False
@@ -109,7 +139,7 @@ class _Watch(Events):
             raise _Stopped
 
     def gap(self, problem: str) -> None:
-        raise _Doubt(problem)  # The next look at the topic finds what is missing.
+        raise _PossiblyStale(problem)  # The next look at the topic finds what is missing.
 
     def warn(self, problem: str) -> None:
         self._warn(problem)
@@ -143,7 +173,10 @@ class Sink:
         self._is_declared = False  # Types are declared once. Otherwise, two sinks could undo each other's changes for ever.
         self._repaired_count = 0  # It includes the rows that wait for their commit.
         self.repaired = Repaired()
-        self._is_loaded = self._is_lag_hidden = False
+        # True while the rows and offsets in memory continue the loaded tables. It is False during
+        # each write, so that after an error nothing is committed until the tables are loaded again.
+        self._is_loaded = False
+        self._is_lag_hidden = False
         self._shown: State | None = None  # The group has its offsets since `_shown_s`.
         self._shown_s = 0.0
         self._due_s = 0.0  # The first commit is due as soon as the sink has caught up.
@@ -152,7 +185,8 @@ class Sink:
         self._rows: list[pa.RecordBatch] = []
         self._bad: list[pa.RecordBatch] = []
         self._size_bytes = 0
-        self._done: dict[int, np.ndarray] = {}  # These later records are in the table of bad records already.
+        # By partition, the offsets of the bad records that were committed ahead of the main table.
+        self._bad_ahead: dict[int, np.ndarray] = {}
 
     def run(self, is_stopped: Callable[[], bool] = lambda: False) -> bool:
         """Copy until the end, which returns True, or until the sink is stopped. What was read is committed, also before a ClientError."""
@@ -167,13 +201,13 @@ class Sink:
             return False
 
     def _run(self) -> bool:
-        failing_s: float | None = None
-        doubting_s: float | None = None
+        """Repeat `_step`, and retry after the errors that may pass."""
+        failures = _Failures(waits_for_outages=not self._options.until_end)
         while True:
             try:
                 with closing(Scanner(self._client.session(), self._topic, self._events)) as scanner:
                     while self._step(scanner):
-                        failing_s = doubting_s = None
+                        failures.clear()
                         if self._options.until_end:
                             return True
                         self._pause()
@@ -182,13 +216,10 @@ class Sink:
                 self._events.warn(f"{self._store.place}: another sink has written to it, or a table was set back; continuing from there")
             except NotAuthorized:
                 raise
-            except (Unreachable, Refused, Failing, _Doubt, UnknownEpoch) as error:
-                now_s = time.monotonic()
-                if failing_s is None:
+            except (Unreachable, Refused, Failing, _PossiblyStale, UnknownEpoch) as error:
+                if failures.is_empty:
                     self._events.warn(f"{error}; trying again")
-                failing_s = failing_s or now_s
-                doubting_s = doubting_s or now_s if isinstance(error, _Doubt | NotFound | UnknownEpoch) else None
-                if now_s - (doubting_s or (failing_s if self._options.until_end else now_s)) > DOUBT_S:
+                if not failures.may_retry(error):
                     raise
                 with suppress(Overtaken):
                     self._commit()
@@ -208,7 +239,7 @@ class Sink:
         except ClientError as error:  # A partition has no leader, for example.
             raise Unreachable(str(error)) from None
         if found.id in self._former_ids:
-            raise _Doubt(f"{found.name}: a broker still has the topic that was deleted")
+            raise _PossiblyStale(f"{found.name}: a broker still has the topic that was deleted")
         if found.id != self._topic.id:
             self._commit()
             self._former_ids.add(self._topic.id)
@@ -260,7 +291,7 @@ class Sink:
         """Look for truncations in all partitions after a load, and later in those that have become too short."""
         if not self._is_compared:
             self._go_back(self._truncations.positions(self._topic.offsets))
-            self._go_back({partition: each for partition, each in positions_of(self.errors.state).items() if partition in self._done})
+            self._go_back({partition: each for partition, each in positions_of(self.errors.state).items() if partition in self._bad_ahead})
             self._is_compared = True
         short = [partition for partition, kept in self._topic.offsets.items() if self._offsets.get(partition, 0) > kept.stop]
         self._go_back(self._truncations.positions(short))
@@ -274,13 +305,15 @@ class Sink:
         self._store.refresh(self._topic_id)  # Another sink may have gone back already.
         for truncation in found:
             self._lose(truncation.problem)
+        # The bad records go first. After a crash here, the main table still has its old position,
+        # so the next start finds the truncation again.
         self._is_loaded = False
         retire_bad_records(self.errors, self._topic_id, found)
         self._is_loaded = True
         for partition, end_offset, _ in found:
             self._offsets[partition] = min(self._offsets.get(partition, 0), end_offset)
-            if partition in self._done:
-                self._done[partition] = self._done[partition][self._done[partition] < end_offset]
+            if partition in self._bad_ahead:
+                self._bad_ahead[partition] = self._bad_ahead[partition][self._bad_ahead[partition] < end_offset]
         self._truncations.forget_moved(self._offsets)
         self._commit()
         return True
@@ -295,57 +328,89 @@ class Sink:
 
     @property
     def _bad_count(self) -> int:
+        """The number of records that were ever added to the table of bad records."""
         return self.errors.state.bad_count if self.errors.state else 0
 
+    @property
+    def _removed_count(self) -> int:
+        """The number of records that repairs have removed from the table of bad records."""
+        return self.errors.state.repaired_count if self.errors.state else 0
+
     def _load(self) -> None:
-        """Continue after the last commit. The bad records are loaded first, because their table is created last."""
+        """Drop the uncommitted rows, and continue after the last commit. Raises Overtaken."""
         self._rows, self._bad, self._size_bytes = [], [], 0
-        for store in (self.errors, self._store):
-            store.load(self._topic_id)
-        if self._store.state is not None and self._store.state.bad_count > self._bad_count:
+        # The table of bad records is created last, so it is loaded first. Otherwise, another sink
+        # could create both in between, and its bad records would seem to lack their main table.
+        self.errors.load(self._topic_id)
+        self._store.load(self._topic_id)
+        state = self._store.state
+        if state is not None and state.bad_count > self._bad_count:
             self.errors.load(self._topic_id)  # Another sink may have committed to both tables meanwhile.
-        state, ahead = self._store.state, self.errors.state
+        self._refuse_other_tables()
+        if state is not None:
+            self._check_for_loss(state)
+            self._refuse_other_partitions(state.layout)
+            self._continue_from(state)
+        self._is_loaded = True
+
+    def _refuse_other_tables(self) -> None:
+        """Raise ClientError unless the loaded tables belong to each other and to this topic."""
+        state, errors = self._store.state, self.errors.state
         if state is not None and state.layout == Layout():
             raise ClientError(f"{self._store.place} has the bad records of another table; choose another name")
-        if ahead is not None and ahead.layout != Layout():
+        if errors is not None and errors.layout != Layout():
             raise ClientError(f"{self._store.place} needs {self.errors.place} for bad records, but that is another sink's table; choose another name")
-        if state is None and ahead is not None:
+        if state is None and errors is not None:
             raise ClientError(f"{self.errors.place} has the bad records of an earlier table {self._store.place}; delete it, or choose another name")
-        if state is not None:
-            if state.topic_name not in (None, self._topic.name):
-                raise ClientError(f"{self._store.place} has the records of the topic {state.topic_name}, not {self._topic.name}; choose a new table")
-            if not state.offsets:
-                problem = f"{self._topic.name} was deleted and created again, or this is not the cluster that {self._store.place} was filled from"
-                self._lose(f"{problem}, so all its records would be added to the rows that are there")
-            if state.bad_count > self._bad_count:
-                problem = f"{self.errors.place} was set back or deleted, and has {self._bad_count} of {state.bad_count} bad records"
-                self._lose(f"{problem}; the sink copies them again only if {self._store.place} is set back as far")
-            self._repaired_count = max(state.repaired_count, ahead.repaired_count if ahead else 0)
-            if self._repaired_count > state.repaired_count:
-                self._store.refresh(self._topic_id)  # A repair may have committed to both tables meanwhile.
-                problem = f"{self._store.place} was set back, and lacks {self._repaired_count - state.repaired_count} repaired records"
-                self._lose(f"{problem}; they are bad records again if {self.errors.place} is set back as far")
-            if self._options.partition_by not in ((), state.layout.partition_by):
-                fields = " and ".join(map(str, state.layout.partition_by))
-                made = f"is partitioned by {fields}" if fields else "was created without partitions"
-                raise InvalidArgument(f"{self._store.place} {made}; --partition-by can't change an existing table, so leave it out or fill a new one")
-            self._offsets = dict(state.offsets) or self._starts()
-            self._truncations.begin(state)
-            self._is_compared = False
-            self._done = {
-                partition: self.errors.offsets_from(self._topic_id, partition=partition, start=self._offsets.get(partition, 0)).to_numpy()
-                for partition, offset in (ahead.offsets.items() if ahead else ())
-                if offset > self._offsets.get(partition, 0)
-            }
-            self._reader.use(state.layout)
-            for store in (self.errors, self._store):
-                store.keep_acceptance()
-        self._is_loaded = True
+        if state is not None and state.topic_name not in (None, self._topic.name):
+            raise ClientError(f"{self._store.place} has the records of the topic {state.topic_name}, not {self._topic.name}; choose a new table")
+
+    def _check_for_loss(self, state: State) -> None:
+        """Stop if the topic was replaced or only one table was set back, unless that is accepted."""
+        if not state.offsets:
+            problem = f"{self._topic.name} was deleted and created again, or this is not the cluster that {self._store.place} was filled from"
+            self._lose(f"{problem}, so all its records would be added to the rows that are there")
+        if state.bad_count > self._bad_count:
+            problem = f"{self.errors.place} was set back or deleted, and has {self._bad_count} of {state.bad_count} bad records"
+            self._lose(f"{problem}; the sink copies them again only if {self._store.place} is set back as far")
+        if self._removed_count > state.repaired_count:
+            self._store.refresh(self._topic_id)  # A repair may have committed to both tables meanwhile.
+            problem = f"{self._store.place} was set back, and lacks {self._removed_count - state.repaired_count} repaired records"
+            self._lose(f"{problem}; they are bad records again if {self.errors.place} is set back as far")
+
+    def _refuse_other_partitions(self, layout: Layout) -> None:
+        if self._options.partition_by not in ((), layout.partition_by):
+            fields = " and ".join(map(str, layout.partition_by))
+            made = f"is partitioned by {fields}" if fields else "was created without partitions"
+            raise InvalidArgument(f"{self._store.place} {made}; --partition-by can't change an existing table, so leave it out or fill a new one")
+
+    def _continue_from(self, state: State) -> None:
+        """Take the offsets, the counters and the layout of the loaded main table."""
+        self._repaired_count = max(state.repaired_count, self._removed_count)
+        self._offsets = dict(state.offsets) or self._starts()
+        self._truncations.begin(state)
+        self._is_compared = False
+        self._bad_ahead = self._find_bad_ahead()
+        self._reader.use(state.layout)
+        for store in (self.errors, self._store):
+            store.keep_acceptance()
+
+    def _find_bad_ahead(self) -> dict[int, np.ndarray]:
+        """Return the offsets of the committed bad records that the sink will read again."""
+        found = {}
+        ends = self.errors.state.offsets if self.errors.state else {}
+        for partition, end in ends.items():
+            start = self._offsets.get(partition, 0)
+            if end > start:
+                offsets = self.errors.offsets_from(self._topic_id, partition=partition, start=start)
+                found[partition] = offsets.to_numpy()
+        return found
 
     def _starts(self) -> dict[int, int]:
         return {partition: each.start for partition, each in self._topic.offsets.items()}
 
     def _lose(self, problem: str) -> None:
+        """Raise ClientError for a loss of records, or only warn if the user has accepted it."""
         if not self._options.accepts_loss:
             raise ClientError(f"{problem}. Choose a new table, or continue with the records that exist with --accept-loss")
         self._events.warn(f"{problem}; continuing with the records that exist")
@@ -362,7 +427,9 @@ class Sink:
                 offset = self._offsets[partition] = kept.start
             if offset > kept.stop:
                 self._commit()
-                raise _Doubt(f"{name} ends at offset {kept.stop}, but the table has its records up to {offset}; the partition has lost records")
+                raise _PossiblyStale(
+                    f"{name} ends at offset {kept.stop}, but the table has its records up to {offset}; the partition has lost records"
+                )
             unread[partition] = range(offset, (self._end.offsets.get(partition, range(0)) if self._options.until_end else kept).stop)
         return unread
 
@@ -390,8 +457,8 @@ class Sink:
         return State(self._topic_id, dict(self._offsets), layout, self._topic.name, self._bad_count, self._repaired_count, epochs)
 
     def _change(self, layout: Layout) -> None:
-        """Commit new columns. If a column changes, all rows are written again. Raises Overtaken."""
-        self._commit()
+        """Commit a new layout. If a column changes, all rows are written again. Raises Overtaken."""
+        self._commit()  # The rows in memory have the old layout.
         self._is_loaded = False
         changes = [] if self._store.state is None else changes_between(self._reader.layout, layout)
         if self._reader.layout.values.is_whole and not layout.values.is_whole:
@@ -414,27 +481,35 @@ class Sink:
 
         Return False, and add no record, if new columns change the limits of a chunk.
         """
-        for partition, offsets in self._done.items():
-            raw = raw.filter(~((raw["partition"].to_numpy() == partition) & np.isin(raw["offset"].to_numpy(), offsets)))
+        for partition, offsets in self._bad_ahead.items():
+            is_in_partition = raw["partition"].to_numpy() == partition
+            is_committed = is_in_partition & np.isin(raw["offset"].to_numpy(), offsets)
+            raw = raw.filter(~is_committed)
         if not len(raw):
             return True
         fitted = self._columns.fit(raw)
         if fitted is None:
             return False
         rows, good = self._reader.sorted_out(fitted.rows)
-        end, advice = fitted.conflict_row, "its schema has a type that the table's column can't hold"
         if self._options.stops_at_bad and len(good) < len(rows):
-            end, advice = rows[ERROR].is_valid().index(True).as_py(), "it is a bad record"
-        if end is None:
-            self._keep(raw, rows, good)
-            return True
+            first_bad = rows[ERROR].is_valid().index(True).as_py()
+            self._stop_before(first_bad, raw, rows, "it is a bad record")
+        if fitted.conflict_row is not None:
+            cause = "its schema has a type that the table's column can't hold"
+            self._stop_before(fitted.conflict_row, raw, rows, cause)
+        self._keep(raw, rows, good)
+        return True
+
+    def _stop_before(self, end: int, raw: pa.RecordBatch, rows: pa.RecordBatch, cause: str) -> NoReturn:
+        """Keep the rows before the index `end`, and raise ClientError. `run` then commits them."""
         self._keep(raw[:end], *self._reader.sorted_out(rows[:end]))
         for partition, offset in zip(raw["partition"][:end].to_pylist(), raw["offset"][:end].to_pylist(), strict=True):
             self._offsets[partition] = offset + 1
         (row,) = rows.select([PARTITION, OFFSET, ERROR])[end : end + 1].to_pylist()
-        raise ClientError(f"stopped before {self._topic.name}-{row[PARTITION]}, offset {row[OFFSET]}, because {advice}: {row[ERROR]}")
+        raise ClientError(f"stopped before {self._topic.name}-{row[PARTITION]}, offset {row[OFFSET]}, because {cause}: {row[ERROR]}")
 
     def _keep(self, raw: pa.RecordBatch, rows: pa.RecordBatch, good: pa.RecordBatch) -> None:
+        """Hold records for the next commit. `good` has those of `rows` that have no error."""
         if len(good) < len(rows):
             self._bad.append(bad_rows(rows, raw, self._topic_id))
             self._size_bytes += self._bad[-1].nbytes
@@ -445,20 +520,21 @@ class Sink:
         """Move the bad records that fit now into the main table. Raises Overtaken."""
         repair = Repair(self._store, self.errors, self._topic_id)
         repair.finish_earlier()
+        # An earlier attempt may have been overtaken. The records that stay bad are counted again.
         self.repaired = Repaired(added=self.repaired.added)
         added: list[pa.Table] = []
         for raw in repair.records():
             while len(raw):
                 self._events.polling()
                 fitted = self._columns.fit(raw[: self._reader.table.rows_max])
-                if fitted is not None:
+                if fitted is not None:  # Otherwise the columns have changed, and so may `rows_max`.
                     added.append(self._keep_repaired(fitted.rows))
                     raw = raw[len(fitted.rows) :]
         self._commit()
-        repair.remove(added)
+        repair.remove(added)  # This comes last, so that a crash leaves no record in neither table.
 
     def _keep_repaired(self, decoded: pa.RecordBatch) -> pa.Table:
-        """Return the partitions and offsets of the rows that fit."""
+        """Hold the rows that fit for the next commit, and return their partitions and offsets."""
         rows, good = self._reader.sorted_out(decoded)
         self._rows.append(good)
         self._size_bytes += good.nbytes
@@ -472,33 +548,58 @@ class Sink:
     def _commit(self) -> None:
         """Commit what was read, if anything. Raises Overtaken. After any error, the tables are loaded again."""
         before = self._store.state
-        if not self._is_loaded or before is None:
+        if not self._is_loaded or before is None or not self._has_changes_since(before):
             return
-        is_needed = self._store.needs_commit or self.errors.needs_commit or before.repaired_count != self._repaired_count
-        if before.offsets == self._offsets and before.bad_count <= self._bad_count and not is_needed:
-            return  # An accepted loss of bad records is committed, too, so that the next start does not stop at it.
         self._is_loaded = False
-        rows, bad = pa.Table.from_batches(self._rows, self._reader.empty.schema), pa.Table.from_batches(self._bad, ERRORS)
+        rows = pa.Table.from_batches(self._rows, self._reader.empty.schema)
+        bad = pa.Table.from_batches(self._bad, ERRORS)
         self._rows, self._bad, self._size_bytes = [], [], 0
+        # The bad records go first. The main table's offsets must never pass an uncommitted record.
         if len(bad) or self.errors.needs_commit:
-            self._store.refresh(self._topic_id)  # Another sink may have found columns for these records.
-            if self.errors.state is None:
-                self.errors.commit(State(self._topic_id, {}, Layout()), bad[:0])
-            known = self.errors.state.offsets if self.errors.state else {}
-            offsets = {partition: max(known.get(partition, 0), self._offsets.get(partition, 0)) for partition in {*known, *self._offsets}}
-            removed_count = self.errors.state.repaired_count if self.errors.state else 0
-            ahead = {partition: each.epoch for partition, each in positions_of(self.errors.state).items() if each.offset == offsets[partition]}
-            epochs = ahead | self._truncations.epochs_at(offsets)
-            self.errors.commit(State(self._topic_id, offsets, Layout(), None, self._bad_count + len(bad), removed_count, epochs), bad)
+            self._commit_bad(bad)
         self._store.commit(self._state(), rows)
+        # After an accepted loss, the count also rises without rows.
         self.repaired.added += min(len(rows), self._repaired_count - before.repaired_count)
-        self._is_loaded, self._due_s = True, time.monotonic() + self._options.interval_s
+        self._is_loaded = True
+        self._due_s = time.monotonic() + self._options.interval_s
         committed = Committed(len(rows), len(bad), dict(self._offsets), reasons_of(bad))
-        del rows, bad
+        del rows, bad  # Merging small files needs the memory.
         self._show_lag()
         self._report(committed)
         for store in (self._store, self.errors) if committed.errors else (self._store,):
             store.tidy(self._events.warn)
+
+    def _has_changes_since(self, committed: State) -> bool:
+        """An accepted loss of bad records counts, too, so that the next start does not stop at it."""
+        return (
+            committed.offsets != self._offsets
+            or committed.bad_count > self._bad_count
+            or committed.repaired_count != self._repaired_count
+            or self._store.needs_commit
+            or self.errors.needs_commit
+        )
+
+    def _commit_bad(self, bad: pa.Table) -> None:
+        """Add rows to the table of bad records, which is created if needed. Raises Overtaken."""
+        self._store.refresh(self._topic_id)  # Another sink may have found columns for these records.
+        if self.errors.state is None:
+            self.errors.commit(State(self._topic_id, {}, Layout()), bad[:0])
+        before = self.errors.state
+        assert before is not None
+        # This table may be ahead of the main table. It then keeps its offsets and their epochs.
+        offsets = dict(before.offsets)
+        for partition, offset in self._offsets.items():
+            offsets[partition] = max(offsets.get(partition, 0), offset)
+        kept_epochs = {partition: each.epoch for partition, each in positions_of(before).items() if each.offset == offsets[partition]}
+        state = State(
+            self._topic_id,
+            offsets,
+            Layout(),
+            bad_count=before.bad_count + len(bad),
+            repaired_count=before.repaired_count,
+            epochs=kept_epochs | self._truncations.epochs_at(offsets),
+        )
+        self.errors.commit(state, bad)
 
     def _show_lag(self) -> None:
         """Copy the table's offsets to a group. They are never read from there. An idle sink repeats this, so that they do not expire."""

@@ -35,8 +35,8 @@ class State(NamedTuple):
     offsets: Mapping[int, int]
     layout: Layout
     topic_name: str | None = None  # It never changes. A table of bad records has none.
-    bad_count: int = 0  # So many records, of all topics, were added to the table of bad records. Both tables keep this number.
-    repaired_count: int = 0  # So many of them were moved to the main table. See repair.py.
+    bad_count: int = 0  # The number of bad records ever added, of all topics. Both tables keep it.
+    repaired_count: int = 0  # The number of those that were moved to the main table. See repair.py.
     epochs: Mapping[int, int] = {}  # The leader epoch of the record before each offset, if it is known. See truncations.py.
 
 
@@ -104,6 +104,10 @@ class Store(ABC):
         self._attempt(state, lambda state: self._rewrite(state, convert))
 
     def _attempt(self, state: State, write: Callable[[State], None]) -> None:
+        """Write, and retry after a conflict with another program. Raises Overtaken.
+
+        A retry adds no row twice: if a sink has committed, the state differs, and `refresh` raises.
+        """
         state = state if self.state is None else state._replace(topic_name=self.state.topic_name)
         assert state.topic_id is not None
         for _ in range(ATTEMPTS_MAX):

@@ -42,11 +42,11 @@ class Truncation(NamedTuple):
 
 
 class UnknownEpoch(ClientError):
-    """The leader is from before a position. That is normal for a moment after an election."""
+    """The leader's epoch is older than the table's. That is normal for a moment after an election."""
 
 
 def positions_of(state: State | None) -> dict[int, Position]:
-    """Tables of earlier releases have none until their next commit."""
+    """Return the positions in a state. Tables of earlier releases have none until their next commit."""
     if state is None:
         return {}
     return {partition: Position(state.offsets[partition], epoch) for partition, epoch in state.epochs.items()}
@@ -91,7 +91,7 @@ class Truncations:
         }
 
     def find(self, positions: Mapping[int, Position], *, accepts_loss: bool) -> list[Truncation]:
-        """Ask the leaders. Raises UnknownEpoch, unless that has lasted and the loss is accepted."""
+        """Ask the leaders which logs were truncated before these positions. Raises UnknownEpoch."""
         epochs = {partition: position.epoch for partition, position in positions.items()}
         found = []
         is_unknown = False
@@ -99,7 +99,7 @@ class Truncations:
             name, position = f"{self._topic}-{partition}", positions[partition]
             if end.offset < 0:
                 is_unknown = True
-                self._doubt(name, partition, position, accepts_loss=accepts_loss)
+                self._refuse_unknown_epoch(name, partition, position, accepts_loss=accepts_loss)
             elif end.offset < position.offset:
                 earlier = "" if end.epoch == position.epoch else ", and perhaps earlier ones"
                 problem = (
@@ -117,7 +117,8 @@ class Truncations:
             self._unknown_since_s = None
         return found
 
-    def _doubt(self, name: str, partition: int, position: Position, *, accepts_loss: bool) -> None:
+    def _refuse_unknown_epoch(self, name: str, partition: int, position: Position, *, accepts_loss: bool) -> None:
+        """Raise UnknownEpoch. If the loss is accepted, forget the position after UNKNOWN_S_MAX."""
         problem = (
             f"{name}: the table has records of the leader epoch {position.epoch}, which is later "
             "than the leader's. This may be an older copy of the cluster that filled the table"

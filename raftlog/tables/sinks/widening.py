@@ -24,7 +24,11 @@ def widened(fields: Fields, misfit: Misfit) -> Fields:
 
 
 def _wider_type(current: Type, misfit: Misfit) -> Type | None:
-    """A column of numbers never becomes text."""
+    """Return the type that holds a column's values and the misfit, or None if it stays bad.
+
+    A value of plain JSON widens only a number, or makes text MIXED. A later schema may change more.
+    A column of numbers never becomes text.
+    """
     needed = misfit.needed
     is_number_in_json = type(misfit.value) in (int, Raw)
     if current == pa.string() and not misfit.is_evolved:
@@ -58,7 +62,11 @@ def renamed(fields: Fields, renamings: Iterable[Renaming]) -> Fields:
 
 
 def with_same_columns(old: Fields, new: Fields) -> Fields:
-    """Return the new fields for a table that can't be rewritten. Lists that were always empty have strings, and keep them."""
+    """Return the new fields for a table that can't be rewritten.
+
+    A list that was always empty already has a column of strings. So its first items are stored as
+    text, or as JSON if they are nested.
+    """
     kind = new.type
     for place, before in simple_types(old.type):
         after = type_at(kind, place)
