@@ -65,12 +65,33 @@ def test_records_with_a_schema_follow_a_line_of_text(lake: Lake, topic_with: Top
     assert lake.column() == [None, 100, 1]
 
 
+def test_a_schema_in_a_header_follows_a_line_of_text(lake: Lake, topic_with: TopicWith, cluster: Cluster, admin: Admin, tmp_path: Path) -> None:
+    lake.sink(topic := topic_with("test"))
+    schema = Schema(avro_file(tmp_path, n="long").read_text(), "AVRO")
+    registry = SchemaRegistryClient({"url": cluster.schema_registry_url})
+    schema_id = registry.register_schema(f"{topic}-value", schema)
+    admin.produce(topic, [Record(b"\x42", headers={"__value_schema_id": b"\0" + schema_id.to_bytes(4)})])
+    lake.sink(topic)
+    assert lake.column() == [None, 33]
+
+
+def test_earlier_objects_fill_the_fields_or_stay_whole(lake: Lake, topic_with: TopicWith, admin: Admin) -> None:
+    whole = ["test", "", '{"n": "n/a", "id": 1}', '{"_whole_value": "x"}']
+    lake.sink(topic := topic_with(*whole, "again"))
+    admin.produce(topic, [' {"n": 1}', '\n{\n  "n": 2\n}'])
+    lake.sink(topic)
+    assert lake.column("_whole_value") == [*whole, "again", None, None]
+    assert lake.column() == [*[None] * 5, 1, 2]
+
+
 @pytest.mark.usefixtures("old_tables")
-def test_objects_in_a_large_table_of_text_get_a_warning(lake: Lake, topic_with: TopicWith, admin: Admin) -> None:
+def test_fields_in_a_large_table_of_text_get_a_warning(lake: Lake, topic_with: TopicWith, admin: Admin, tmp_path: Path) -> None:
     topic = topic_with("test")
-    assert "JSON objects" not in lake.notes(topic)
-    admin.produce(topic, numbered(1, 2))
+    assert "fill a new table" not in lake.notes(topic)
+    admin.produce(topic, ['{"n": 1}', '{\n  "n": 2\n}'])
     assert "the values are JSON objects now" in lake.notes(topic)
+    admin.produce(topic, numbered(1), registry="local", schema=avro_file(tmp_path, n="long"))
+    assert "the values seem to have a schema now" in lake.notes(topic)
 
 
 def test_rows_of_a_table_return_to_their_partitions(lake: Lake, topic_with: TopicWith, admin: Admin) -> None:

@@ -11,7 +11,6 @@ from itertools import chain
 from typing import Final, NamedTuple
 
 import pyarrow as pa
-import pyarrow.compute as pc
 
 from raftlog.client.errors import ClientError
 from raftlog.records.declared_types import text_of_place
@@ -22,7 +21,7 @@ from ..declared import Wanted, as_option
 from ..formats.misfits import declaration_of
 from ..formats.places import simple_types, type_at
 from ..formats.types import MIXED, VALUE
-from .late_fields import may_have_fields, records_in
+from .late_fields import may_have_fields, records_in, seem_to_be_objects, seem_to_have_schemas
 from .layout import Layout
 from .reading import Growth, LayoutReader, RowMisfit
 from .retyping import changes_between, retyped_rows
@@ -54,7 +53,7 @@ class ColumnChoice:
         self._reader, self._store = reader, store
         self._change, self._commit, self._warn = change, commit, warn
         self._is_large = False
-        self._has_warned_of_objects = False
+        self._has_warned_of_fields = False
 
     def create(self, layout: Layout) -> None:
         self._adopt(layout)
@@ -84,7 +83,7 @@ class ColumnChoice:
             return None
         if table is not before:
             rows = table.decoded(raw)
-        self._warn_of_objects(raw)
+        self._warn_of_hidden_fields(raw)
         misfits = list(self._reader.misfits(raw, rows))
         for _ in range(WIDENINGS_MAX):
             if not self._widen(misfits):
@@ -112,17 +111,21 @@ class ColumnChoice:
         earlier = map(records_in, self._store.tables([VALUE, HEADERS]))
         return self._reader.layout_with_fields(chain(earlier, [raw]))
 
-    def _warn_of_objects(self, raw: pa.RecordBatch) -> None:
-        """A large table of text does not get fields."""
-        if self._has_warned_of_objects or not self._reader.layout.values.is_whole:
+    def _warn_of_hidden_fields(self, raw: pa.RecordBatch) -> None:
+        """Warn once if values with fields go into the column `value`."""
+        layout = self._reader.layout
+        if self._has_warned_of_fields or not layout.values.is_whole:
             return
-        may_change = self._reader.layout.may_widen and not self._is_large
-        if not may_change and 2 * pc.starts_with(raw["value"], '{"').true_count > len(raw):
-            self._has_warned_of_objects = True
-            self._warn(
-                f"{self._store.place}: the values are JSON objects now, but the first ones were not, so the table has "
-                "only the column value; to get their fields, fill a new table"
-            )
+        may_get_fields = layout.may_widen and not self._is_large
+        is_text = type_at(layout.values.type, (VALUE,)) == pa.string()
+        if not may_get_fields and seem_to_be_objects(raw):
+            change = "are JSON objects now, but the first ones were not"
+        elif is_text and seem_to_have_schemas(raw):
+            change = "seem to have a schema now, but the first ones were text"
+        else:
+            return
+        self._has_warned_of_fields = True
+        self._warn(f"{self._store.place}: the values {change}, so the table has only the column value; to get their fields, fill a new table")
 
     def _grow(self, growth: Growth) -> None:
         """Adopt the best layout if that needs no rewrite or the table allows one. Else add columns."""

@@ -21,18 +21,32 @@ import pyarrow.compute as pc
 from ..columns import HEADERS, OF_RECORD, distinct
 from ..decoding import Decoder
 from ..formats.types import UNKNOWN, VALUE
+from ..origin import has_header
 from ..unpacking import RAW
 from .layout import Fields, column_of, refusals_of
 from .store import Store
 
 WHOLE_VALUE_COLUMN: Final = "_whole_value"  # It keeps the values without fields. A field may need the name `value`.
-# A JSON object begins with "{". A value with the id of a schema begins with the byte 0 or 1.
-FIRST_BYTES: Final = pa.array([b"{", b"\0", b"\1"])
+# A JSON object begins with "{" or white space. The id of a schema begins with the byte 0 or 1.
+FIRST_BYTES: Final = pa.array([b"{", b" ", b"\t", b"\r", b"\n", b"\0", b"\1"])
+OBJECT_START: Final = r'^\s*\{\s*"'
 
 
 def may_have_fields(raw: pa.RecordBatch) -> bool:
     """True if a value may be an object or have a schema. It is cheaper than a survey."""
-    return bool(pc.is_in(pc.binary_slice(raw["value"], 0, 1), FIRST_BYTES).true_count)
+    first_bytes = pc.binary_slice(raw["value"], 0, 1)
+    return bool(pc.is_in(first_bytes, FIRST_BYTES).true_count or has_header(raw, "value").any())
+
+
+def seem_to_be_objects(raw: pa.RecordBatch) -> bool:
+    """True if most values begin like a JSON object."""
+    return bool(2 * pc.match_substring_regex(raw["value"], OBJECT_START).true_count > len(raw))
+
+
+def seem_to_have_schemas(raw: pa.RecordBatch) -> bool:
+    """True if most values begin like the id of a schema, which text never does, or name one in a header."""
+    has_prefix = pc.starts_with(raw["value"], "\0").fill_null(False)
+    return bool(2 * (np.asarray(has_prefix) | has_header(raw, "value")).sum() > len(raw))
 
 
 def records_in(rows: pa.Table) -> pa.RecordBatch:

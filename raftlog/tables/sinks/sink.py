@@ -463,7 +463,8 @@ class Sink:
         changes = [] if self._store.state is None else changes_between(self._reader.layout, layout)
         if self._reader.layout.values.is_whole and not layout.values.is_whole:
             self._reader.use(layout._replace(rewrite_count=layout.rewrite_count + 1))
-            self._events.warn(f"rewriting {self._store.place}: the values have fields now; earlier ones without fields stay in {WHOLE_VALUE_COLUMN}")
+            unfit = f"earlier ones that do not fit them stay in {WHOLE_VALUE_COLUMN}"
+            self._events.warn(f"rewriting {self._store.place}: the values have fields now; {unfit}")
             self._store.rewrite(self._state(), self._reader.rows_with_fields)
         elif changes:
             self._reader.use(layout._replace(rewrite_count=layout.rewrite_count + 1))
