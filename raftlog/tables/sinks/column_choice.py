@@ -11,7 +11,6 @@ from itertools import chain
 from typing import Final, NamedTuple
 
 import pyarrow as pa
-import pyarrow.compute as pc
 
 from raftlog.client.errors import ClientError
 from raftlog.records.declared_types import text_of_place
@@ -22,7 +21,7 @@ from ..declared import Wanted
 from ..formats.misfits import declaration_of
 from ..formats.places import simple_types, type_at
 from ..formats.types import MIXED, VALUE
-from .late_fields import may_have_fields, records_in
+from .late_fields import may_have_fields, records_in, seem_to_be_objects, seem_to_have_schemas
 from .layout import Layout
 from .reading import Growth, LayoutReader, RowMisfit, advice_for
 from .retyping import changed_partition_column, changes_between, retyped_rows
@@ -41,7 +40,11 @@ class Fitted(NamedTuple):
 
 
 class ColumnChoice:
-    """Its methods raise ClientError and Overtaken."""
+    """Changes the layout of one table for its records. Its methods raise ClientError and Overtaken.
+
+    A rewrite converts only committed rows. So the rows in memory are committed first, by
+    `_is_young`, and only then does `_obstacle` check that every row can take the new layout.
+    """
 
     def __init__(
         self, reader: LayoutReader, store: Store, *, change: Callable[[Layout], None], commit: Callable[[], None], warn: Callable[[str], None]
@@ -49,8 +52,8 @@ class ColumnChoice:
         """`change` commits a layout, and makes it that of the reader. `commit` commits the rows that wait."""
         self._reader, self._store = reader, store
         self._change, self._commit, self._warn = change, commit, warn
-        self._is_grown_up = False
-        self._has_warned_of_objects = False
+        self._is_large = False
+        self._has_warned_of_fields = False
 
     def create(self, layout: Layout) -> None:
         self._adopt(layout)
@@ -80,7 +83,7 @@ class ColumnChoice:
             return None
         if table is not before:
             rows = table.decoded(raw)
-        self._warn_of_objects(raw)
+        self._warn_of_hidden_fields(raw)
         misfits = list(self._reader.misfits(raw, rows))
         for _ in range(WIDENINGS_MAX):
             if not self._widen(misfits):
@@ -90,31 +93,42 @@ class ColumnChoice:
         return Fitted(rows, min((each.row for each in misfits if each.misfit.is_evolved), default=None))
 
     def _layout_with_fields(self, raw: pa.RecordBatch) -> Layout | None:
-        """Return a new layout for a young table of text or bytes, if its rows and these records together would give a new table fields."""
+        """Return a layout with fields for a young table of text or bytes, or None if it stays so.
+
+        The cheap checks come first, because a table of text gets here with every chunk.
+        """
         layout = self._reader.layout
-        is_chosen = layout.values.declared or any(field.column == VALUE for field in layout.partition_by)
-        if not layout.values.is_whole or is_chosen or not layout.may_widen or self._is_grown_up or not may_have_fields(raw):
+        if not layout.values.is_whole or not layout.may_widen or self._is_large:
             return None
-        self._is_grown_up = self._store.row_count() >= YOUNG_ROWS_MAX
-        # The records alone come first, because the look at the rows needs a commit.
-        if self._is_grown_up or self._reader.layout_with_fields([raw]) is None or not self._is_young():
+        is_partitioned_by_value = any(field.column == VALUE for field in layout.partition_by)
+        if layout.values.declared or is_partitioned_by_value or not may_have_fields(raw):
+            return None
+        self._is_large = self._store.row_count() >= YOUNG_ROWS_MAX
+        if self._is_large or self._reader.layout_with_fields([raw]) is None:
+            return None
+        if not self._is_young():  # This commits, so the table then has all earlier rows.
             return None
         earlier = map(records_in, self._store.tables([VALUE, HEADERS]))
         return self._reader.layout_with_fields(chain(earlier, [raw]))
 
-    def _warn_of_objects(self, raw: pa.RecordBatch) -> None:
-        """A large table of text does not get fields."""
-        if self._has_warned_of_objects or not self._reader.layout.values.is_whole:
+    def _warn_of_hidden_fields(self, raw: pa.RecordBatch) -> None:
+        """Warn once if values with fields go into the column `value`."""
+        layout = self._reader.layout
+        if self._has_warned_of_fields or not layout.values.is_whole:
             return
-        may_change = self._reader.layout.may_widen and not self._is_grown_up
-        if not may_change and 2 * pc.starts_with(raw["value"], '{"').true_count > len(raw):
-            self._has_warned_of_objects = True
-            self._warn(
-                f"{self._store.place}: the values are JSON objects now, but the first ones were not, so the table has "
-                "only the column value; to get their fields, fill a new table"
-            )
+        may_get_fields = layout.may_widen and not self._is_large
+        is_text = type_at(layout.values.type, (VALUE,)) == pa.string()
+        if not may_get_fields and seem_to_be_objects(raw):
+            change = "are JSON objects now, but the first ones were not"
+        elif is_text and seem_to_have_schemas(raw):
+            change = "seem to have a schema now, but the first ones were text"
+        else:
+            return
+        self._has_warned_of_fields = True
+        self._warn(f"{self._store.place}: the values {change}, so the table has only the column value; to get their fields, fill a new table")
 
     def _grow(self, growth: Growth) -> None:
+        """Adopt the best layout if that needs no rewrite or the table allows one. Else add columns."""
         if growth.best == growth.additive or (self._is_young() and self._obstacle(growth.best) is None):
             self._adopt(growth.best)
             return
@@ -123,10 +137,15 @@ class ColumnChoice:
             self._warn(f"{self._store.place}: the schema has renamed {text_of_place((*outer, old))} to {new}; earlier rows keep the old column")
 
     def _widen(self, misfits: list[RowMisfit]) -> bool:
-        """Widen each column that can hold its first misfit then. Return False if there is none."""
+        """Widen each column at most once, for its first misfit that a wider type would hold.
+
+        Return False if no column has changed. Otherwise the caller must decode the records again.
+        """
         layout = before = self._reader.layout
-        tried = set()
-        for _, part, misfit in misfits if layout.may_widen else ():
+        if not layout.may_widen:
+            return False
+        tried = set()  # Each attempt reads the column from the table, so like misfits share one.
+        for _, part, misfit in misfits:
             fields = layout.fields_of(part)
             is_unchanged = type_at(fields.type, misfit.place) == type_at(before.fields_of(part).type, misfit.place)
             attempt = (part, misfit.place, misfit.needed, type(misfit.value))
@@ -140,10 +159,11 @@ class ColumnChoice:
         return layout != before
 
     def _is_young(self) -> bool:
-        if self._reader.layout.may_widen and not self._is_grown_up:
+        """True if the sink may rewrite the table by itself. This commits the rows, to count them."""
+        if self._reader.layout.may_widen and not self._is_large:
             self._commit()
-            self._is_grown_up = self._store.row_count() >= YOUNG_ROWS_MAX
-        return self._reader.layout.may_widen and not self._is_grown_up
+            self._is_large = self._store.row_count() >= YOUNG_ROWS_MAX
+        return self._reader.layout.may_widen and not self._is_large
 
     def _obstacle(self, layout: Layout) -> str | None:
         """Return why the committed rows can't take this layout, or None. It reads the columns that would change."""
@@ -159,6 +179,7 @@ class ColumnChoice:
         return None
 
     def _adopt(self, layout: Layout) -> None:
+        """Commit a layout unless the table has it. Warn of columns that now store numbers as text."""
         before = self._reader.layout
         if layout == before and self._store.state is not None:
             return
