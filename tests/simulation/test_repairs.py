@@ -326,6 +326,28 @@ def test_damage_that_is_found_while_a_loss_is_accepted_is_repaired(monkeypatch: 
     with_cluster(scenario)
 
 
+def test_only_the_damage_that_was_known_at_the_request_is_given_up() -> None:
+    async def scenario(cluster: Cluster) -> None:
+        await cluster.stop(3)  # It has the last copy of all that is damaged here.
+        for node_id in (1, 2):
+            harm(cluster, node_id, PLAIN, "records of the middle batch")
+        await cluster.scrub(1)
+
+        accepting = asyncio.create_task(cluster.broker(1).repairs.accept_loss(Selection(PLAIN.topic)))
+        await asyncio.sleep(0)  # The request has arrived, and its attempt has not begun.
+        for node_id in (1, 2):
+            harm(cluster, node_id, PLAIN, "records of the last batch", segment=0)
+        log = cluster.log(1, PLAIN)
+        log.suspect(log.log_start_offset, "a reader has met damage")
+        await accepting
+
+        cluster.start(3)
+        await cluster.wait_until_ready()
+        await require_whole(cluster, PLAIN)
+
+    with_cluster(scenario)
+
+
 def test_a_repair_does_not_bring_back_the_file_of_a_truncated_segment() -> None:
     async def scenario(cluster: Cluster) -> None:
         log = cluster.log(1, PLAIN)

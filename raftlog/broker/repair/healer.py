@@ -42,7 +42,7 @@ class Healing:
 
     obstacle: str = ""  # Why the last attempt has left damage.
     failure_count: int = 0  # Attempts in a row that have changed nothing.
-    accepts_loss: bool = False
+    accepted: tuple[range, ...] = ()  # The offsets whose loss the operator has accepted, in order.
     due: asyncio.Event = field(default_factory=asyncio.Event)  # The next attempt begins at once.
     attempted: asyncio.Event = field(default_factory=asyncio.Event)
 
@@ -74,7 +74,10 @@ class Healer:
         self._is_closed = False
 
     def wake(self, name: TopicPartition, *, accepts_loss: bool = False) -> None:
-        """Make an attempt now, if this replica has damage."""
+        """Make an attempt now, if this replica has damage.
+
+        `accepts_loss` applies to the offsets that are closed now, and to none that are found later.
+        """
         partition = self._hosted.by_name.get(name)
         if partition is None or not partition.log.damage or self._is_closed:
             return
@@ -82,7 +85,8 @@ class Healer:
         if healing is None:
             healing = self.healings[partition] = Healing()
             self._background.spawn(self._heal(partition, healing))
-        healing.accepts_loss |= accepts_loss
+        if accepts_loss:
+            healing.accepted = tuple(found.offsets for found in partition.log.damage.ranges)
         healing.attempted.clear()
         healing.due.set()
 
@@ -139,7 +143,7 @@ class Healer:
 
         before = log.damage.ranges
         copies = OtherCopies(partition, self._hosted, self._reads)
-        accepts_loss = healing.accepts_loss
+        accepted = healing.accepted
         repair = LogRepair(
             partition=partition,
             log=log,
@@ -149,11 +153,11 @@ class Healer:
             history=self._history,
             on_confirmed=HandOver(partition, self._hosted, self._reads, self._controller).once,
             is_caught_up=self._hosted.node_id in state.isr or state.leader == NO_NODE,
-            accepts_loss=accepts_loss,
+            accepted=accepted,
         )
         obstacles = await self._run(repair)
-        if accepts_loss and (not obstacles or healing.failure_count >= ATTEMPTS_UNTIL_LOST):
-            healing.accepts_loss = False  # The operator's word is not kept for damage that comes later.
+        if accepted and (not obstacles or healing.failure_count >= ATTEMPTS_UNTIL_LOST):
+            healing.accepted = ()  # The request is over: it has succeeded, or is reported as failed.
         self._note_result(partition, healing, [*obstacles, *copies.obstacles.values()], has_changed=log.damage.ranges != before)
         if log.damage.ranges != before:
             partition.wake_everybody()

@@ -50,12 +50,11 @@ class LogRepair:
     history: ScrubHistory
     on_confirmed: Callable[[], Awaitable[None]]  # The damage is real: a leader hands over.
     is_caught_up: bool  # The replica is in the ISR, or the partition has no leader to catch up with.
-    accepts_loss: bool = False
+    accepted: tuple[range, ...] = ()  # The offsets whose loss the operator has accepted, in order.
     _unreplayed: list[range] = field(default_factory=list)  # Intact offsets that stay closed until the replay.
 
     async def run(self) -> None:
         log = self.log
-        sought = log.damage.ranges
         for segment in log.segments.from_offset(0):
             if log.damage.needs_inspection(log.offsets_of(segment)) and not segment.is_removed:
                 await self._repair_segment(segment)
@@ -65,8 +64,8 @@ class LogRepair:
         if log.damage.ranges and self._needs_whole_copy:
             await self.on_confirmed()
             await self._copy_whole()
-        if log.damage.ranges and self.accepts_loss:
-            await self._accept_rest(sought)
+        if log.damage.ranges and self.accepted:
+            await self._accept_rest()
 
         if not log.damage.ranges:
             await self._replay()
@@ -76,6 +75,14 @@ class LogRepair:
     @property
     def _needs_whole_copy(self) -> bool:
         return self.log.config.compacts or self.log.damage.is_doubtful
+
+    def _is_accepted(self, offsets: range) -> bool:
+        """True if the operator has accepted the loss of all these offsets that are not deleted."""
+        offset = max(offsets.start, self.log.log_start_offset)
+        for accepted in self.accepted:
+            if offset in accepted:
+                offset = accepted.stop
+        return bool(self.accepted) and offset >= offsets.stop
 
     # --- single segments ---
 
@@ -91,7 +98,7 @@ class LogRepair:
             log.damage.doubt(offsets, found.problem or "")
             log.damage.replace(offsets, ())
             return
-        if found.is_old_format and not self.accepts_loss:
+        if found.is_old_format and not self._is_accepted(offsets):
             log.damage.confirm(offsets, found.reason)
             raise RepairPostponed(f"{segment.path()} is left as it is")
         missing = found.missing
@@ -134,11 +141,12 @@ class LogRepair:
 
     async def _rewrite(self, segment: Segment, found: Inspection) -> list[range]:
         """Return the offsets that are still missing."""
+        is_accepted = self._is_accepted(self.log.offsets_of(segment))
         how = Replacement(
             copies=_no_copies if self._needs_whole_copy else self.copies.pieces,
             keeps_original=found.problem is not None,
             # A read error may pass. The only replica keeps such a file in use until the operator gives it up.
-            must_be_complete=found.is_unreadable and not self.copies.node_ids and not self.accepts_loss,
+            must_be_complete=found.is_unreadable and not self.copies.node_ids and not is_accepted,
         )
         return await self.segments.replace(segment, how)
 
@@ -201,11 +209,11 @@ class LogRepair:
             await asyncio.sleep(COMMIT_POLL_S)
         raise RepairPostponed(f"the records up to offset {offset} are not committed yet")
 
-    async def _accept_rest(self, sought: tuple[DamagedRange, ...]) -> None:
+    async def _accept_rest(self) -> None:
         """Open what no copy has repaired. Missing offsets stay without records, and doubtful ones keep theirs."""
         log = self.log
         given_up = log.damage.ranges
-        if not all(_is_among(damaged, sought) for damaged in given_up):
+        if not all(self._is_accepted(damaged.offsets) for damaged in given_up):
             raise RepairPostponed("more damage was found, and another replica may have those records")
         markers = LostMarkers(log)
         for segment in log.segments.from_offset(0):
@@ -224,7 +232,7 @@ class LogRepair:
         log.damage.end_doubt()
         self._end_replay()
         for lost in given_up:
-            self._report("lost", lost.start_offset, range(lost.start_offset, lost.end_offset), lost.reason)
+            self._report("lost", lost.start_offset, lost.offsets, lost.reason)
 
     async def _open_after_replay(self) -> None:
         if not self._unreplayed:
@@ -251,10 +259,6 @@ class LogRepair:
         verb = "are repaired" if outcome == "repaired" else "are given up, at the operator's request"
         logger.warning("%s: offsets %d to %d %s: %s", self.partition.name, offsets.start, offsets.stop - 1, verb, reason)
         self.history.note_repair(self.directory, outcome, path=path, reason=reason, name=self.partition.name, offsets=offsets)
-
-
-def _is_among(found: DamagedRange, others: tuple[DamagedRange, ...]) -> bool:
-    return any(each.start_offset <= found.start_offset and found.end_offset <= each.end_offset for each in others)
 
 
 async def _no_copies(offsets: range) -> AsyncIterator[Piece]:

@@ -38,6 +38,10 @@ class DamagedRange(msgspec.Struct, frozen=True, kw_only=True):
     is_outdated: bool = False  # The doubt is that the log comes from an old copy of a disk.
     is_confirmed: bool = False  # An inspection has found the damage. Otherwise a read has only suspected it.
 
+    @property
+    def offsets(self) -> range:
+        return range(self.start_offset, self.end_offset)
+
     def overlaps(self, offsets: range) -> bool:
         return self.start_offset < offsets.stop and offsets.start < self.end_offset
 
@@ -90,7 +94,7 @@ class LogDamage:
         """Return where a read of this range must stop. Raises RecordsDamaged if it can't begin."""
         for found in self.ranges:
             if found.start_offset <= start_offset < found.end_offset:
-                raise self.error_for(range(found.start_offset, found.end_offset), found.reason, log_name)
+                raise self.error_for(found.offsets, found.reason, log_name)
             if start_offset < found.start_offset:
                 return min(end_offset, found.start_offset)
         return end_offset
@@ -99,7 +103,7 @@ class LogDamage:
         """Raise RecordsDamaged if any of these offsets is closed."""
         for found in self.ranges:
             if found.overlaps(offsets):
-                raise self.error_for(range(found.start_offset, found.end_offset), found.reason, log_name)
+                raise self.error_for(found.offsets, found.reason, log_name)
 
     def error_for(self, offsets: range, reason: str, log_name: object) -> RecordsDamaged:
         error = RecordsLost if self.has_no_copy else RecordsDamaged

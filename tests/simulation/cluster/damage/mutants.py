@@ -16,7 +16,7 @@ from raftlog.broker.replication import lost_segments
 from raftlog.core.log import checkpoint_text
 from raftlog.storage.damage import inspection
 from raftlog.storage.damage.mending import Mender
-from raftlog.storage.damage.ranges import LogDamage
+from raftlog.storage.damage.ranges import OFFSET_MAX, LogDamage
 from raftlog.storage.loading import Loader
 from raftlog.storage.log import Log
 from raftlog.storage.producer_snapshots import ProducerSnapshots
@@ -73,7 +73,8 @@ def source_with_another_epoch() -> Any:
 
 @mutant("records without a copy are given up without the operator", own_run=scenes.NoCopyLeft.of_seed)
 def loss_accepted_without_consent() -> Any:
-    return around(LogRepair, "__init__", lambda right, self, **fields: right(self, **{**fields, "accepts_loss": True}))
+    everything = {"accepted": (range(OFFSET_MAX),)}
+    return around(LogRepair, "__init__", lambda right, self, **fields: right(self, **fields | everything))
 
 
 @mutant("a start after a crash cuts the log at any damage", own_run=scenes.DamageBeforeACrash.of_seed)
