@@ -2,7 +2,8 @@
 
     result = restore_cluster(RestoreOptions(archive="s3://bucket/shop", directory=Path("new")))
 
-All that can be checked is checked first. Then the archive is taken over, so that the former cluster changes nothing any more, and is read again.
+`_Restorer.run` has the steps. The takeover is the only one that changes the archive, so all that
+can be checked is checked before it.
 """
 
 from __future__ import annotations
@@ -124,6 +125,17 @@ def _no_archive(url: str) -> ClientError:
     return ClientError(f"{url} is no archive of raftlog. Check {advice}")
 
 
+@dataclass(frozen=True, kw_only=True)
+class _NewCluster:
+    """The configuration of the cluster that a restore writes. A dry run has no nodes."""
+
+    nodes: list[Settings]
+    settings: Settings  # What the first node has, or would have.
+    start_commands: list[str]
+    access: Access | None  # None for a cluster without TLS and logins.
+    remote_metadata: NewTopic | None  # `__remote_log_metadata`. None without an archive.
+
+
 class _Restorer:
     def __init__(self, options: RestoreOptions, runner: asyncio.Runner, store: ObjectStore, folder: Path, on_progress: OnProgress) -> None:
         self.is_taken = False
@@ -139,44 +151,110 @@ class _Restorer:
 
     def run(self, of_store: Mapping[str, str]) -> Restore:
         options, store = self._options, self._store
+        # 1. Prepare the nodes. Their settings depend on those of the former cluster.
         owner = self._read_owner(of_store[URL])
         self._refuse_future()
         state = self._run(choose_basis(store, options.at)).state
-        access = self._access(state)
-        pairs = _former_settings(state) | ({} if access is None else access.settings(state)) | dict(options.settings) | dict(of_store)
-        if options.download:
-            pairs = {name: value for name, value in pairs.items() if not name.startswith(OF_ARCHIVE)}
-        elif options.read_only:
-            pairs[READ_ONLY] = "true"
-        nodes, commands = list[Settings](), list[str]()
-        if not options.dry_run:
-            configs, commands = prepare_nodes(options, options.directory, pairs, is_secure=access is not None)
-            nodes = [load(overrides=read_properties(config)) for config in configs]
-        of_records = {name: value for name, value in pairs.items() if is_carried(name) or key_of(name) is None}
-        settings = nodes[0] if nodes else load(ANY_NODE, overrides=cluster_settings(self._node_count) | of_records)
-        selection = Selection(topics=options.topics, deleted=options.deleted, at=options.at, downloads_all=options.download, verifies=options.verify)
-        keeps_all = not options.dry_run
-        surveyor = Surveyor(store, self._folder, selection, settings, node_count=self._node_count, keeps_all=keeps_all, on_progress=self._on_progress)
-        remote_metadata = None if options.download else own_topic(REMOTE_METADATA_TOPIC, uuid.uuid4(), settings, node_count=self._node_count)
-        survey, plan = self._look(surveyor, remote_metadata, owner.generation + 1)
-        now_ms = self._environment.clock.wall_ms()  # Both looks use it, so that nothing else expires after the takeover.
+        cluster = self._prepare(state, of_store)
+        surveyor = self._surveyor(cluster.settings)
+
+        # 2. Read the archive, and stop at a loss that the options do not accept.
+        generation = owner.generation + 1
+        survey, plan = self._plan(surveyor, cluster.remote_metadata, generation)
+        # Both plans use this time, so that nothing else expires after the takeover.
+        now_ms = self._environment.clock.wall_ms()
         expired = expired_topics(survey, now_ms=now_ms, keeps=options.keep_expired)
         needs_choice = self._check_expired(expired)
-        cluster_id, link = found_cluster_id(Path(nodes[0].metadata_directory)) if nodes else None, None
+
+        # 3. Take the archive over, and plan again: until then, its owner could upload and delete.
+        cluster_id: str | None = None
+        link: Link | None = None
+        if cluster.nodes:
+            cluster_id = found_cluster_id(Path(cluster.settings.metadata_directory))
         if cluster_id is not None and options.takes_over:
             link = self._take_over(cluster_id, owner)
-            survey, plan = self._look(surveyor, remote_metadata, link.generation)
+            generation = link.generation
+            survey, plan = self._plan(surveyor, cluster.remote_metadata, generation)
             expired = expired_topics(survey, now_ms=now_ms, keeps=options.keep_expired)
+
+        # 4. Write the logs and the first metadata of the nodes.
         if options.keep_expired:
-            survey.chosen.topics.update({each.topic: keeping_all(survey.chosen.topics[each.topic], survey) for each in expired})
-        image = survey.state.image if access is None else access.image(survey.state)
+            _remove_retentions(survey, expired)
+        image = survey.state.image if cluster.access is None else cluster.access.image(survey.state)
         if cluster_id is not None:
-            self._write(nodes, survey, plan, image, remote_metadata, cluster_id=cluster_id, link=link, generation=owner.generation + 1)
-        notices = [*self._access_notices(state, access), *notices_of(image, list(survey.chosen.topics.values()), self._node_count)]
-        notices += expiry_notices(survey, expired, keeps=options.keep_expired, read_only=not options.takes_over, now_ms=now_ms)
-        notices += [*self._link_notices, *self._archive_notices(survey)]
-        findings = findings_of(survey, plan, survey.state.image, notices, expired, takes_over=options.takes_over)
-        return Restore(findings=findings, cluster_id=cluster_id, start_commands=commands, is_secure=access is not None, needs_choice=needs_choice)
+            self._write(cluster, survey, plan, image, cluster_id=cluster_id, link=link, generation=generation)
+
+        # 5. Report.
+        notices = self._access_notices(state, cluster.access)
+        notices += self._notices(survey, image, expired, now_ms=now_ms)
+        return Restore(
+            findings=findings_of(survey, plan, survey.state.image, notices, expired, takes_over=options.takes_over),
+            cluster_id=cluster_id,
+            start_commands=cluster.start_commands,
+            is_secure=cluster.access is not None,
+            needs_choice=needs_choice,
+        )
+
+    def _prepare(self, state: State, of_store: Mapping[str, str]) -> _NewCluster:
+        """Write the keys and the settings of the nodes. A dry run only works the settings out."""
+        options = self._options
+        access = self._access(state)
+        pairs = self._new_settings(state, access, of_store)
+        nodes: list[Settings] = []
+        commands: list[str] = []
+        if options.dry_run:
+            of_records = {name: value for name, value in pairs.items() if is_carried(name) or key_of(name) is None}
+            settings = load(ANY_NODE, overrides=cluster_settings(self._node_count) | of_records)
+        else:
+            configs, commands = prepare_nodes(options, options.directory, pairs, is_secure=access is not None)
+            nodes = [load(overrides=read_properties(config)) for config in configs]
+            settings = nodes[0]
+        remote_metadata = None
+        if not options.download:
+            remote_metadata = own_topic(REMOTE_METADATA_TOPIC, uuid.uuid4(), settings, node_count=self._node_count)
+        return _NewCluster(
+            nodes=nodes,
+            settings=settings,
+            start_commands=commands,
+            access=access,
+            remote_metadata=remote_metadata,
+        )
+
+    def _new_settings(self, state: State, access: Access | None, of_store: Mapping[str, str]) -> dict[str, str]:
+        """Return the settings that all nodes share. Each source overrides those before it."""
+        pairs = _former_settings(state)
+        if access is not None:
+            pairs.update(access.settings(state))
+        pairs.update(self._options.settings)
+        pairs.update(of_store)
+        if self._options.download:
+            return {name: value for name, value in pairs.items() if not name.startswith(OF_ARCHIVE)}
+        if self._options.read_only:
+            pairs[READ_ONLY] = "true"
+        return pairs
+
+    def _surveyor(self, settings: Settings) -> Surveyor:
+        options = self._options
+        selection = Selection(topics=options.topics, deleted=options.deleted, at=options.at, downloads_all=options.download, verifies=options.verify)
+        return Surveyor(
+            self._store,
+            self._folder,
+            selection,
+            settings,
+            node_count=self._node_count,
+            keeps_all=not options.dry_run,
+            on_progress=self._on_progress,
+        )
+
+    def _notices(self, survey: Survey, image: MetadataImage, expired: list[ExpiredTopic], *, now_ms: int) -> list[str]:
+        options = self._options
+        topics = list(survey.chosen.topics.values())
+        return [
+            *notices_of(image, topics, self._node_count),
+            *expiry_notices(survey, expired, keeps=options.keep_expired, read_only=not options.takes_over, now_ms=now_ms),
+            *self._link_notices,
+            *self._archive_notices(survey),
+        ]
 
     def _read_owner(self, url: str) -> Link:
         owner = self._run(read_last_whole_link(self._store, notice=self._link_notices.append))
@@ -232,12 +310,12 @@ class _Restorer:
             return [access.notice(options.directory / ("" if options.voters is None else "node-*") / FOLDER)]
         return ["the former cluster was closed, but with --insecure this one asks for no login and applies no ACL"] if was_closed(state) else []
 
-    def _look(self, surveyor: Surveyor, remote_metadata: NewTopic | None, generation: int) -> tuple[Survey, Plan]:
+    def _plan(self, surveyor: Surveyor, remote_metadata: NewTopic | None, generation: int) -> tuple[Survey, Plan]:
         """Read the archive, and raise an error if it can't be restored as the options ask."""
         survey = self._run(surveyor.survey())
         if survey.losses:  # A listing may lack an object that a running cluster has written during it.
             survey = self._run(surveyor.survey())
-        survey.outdated.extend(self._link_losses)
+        survey.general_losses.extend(self._link_losses)
         if (losses := survey.losses) and not self._options.accept_loss and not self._options.dry_run:
             more = f"; and {counted(len(losses) - LOSSES_NAMED_MAX, 'other problem')}" if len(losses) > LOSSES_NAMED_MAX else ""
             advice = "Put missing objects back, or restore the rest with --accept-loss. --dry-run shows where each partition would begin and end"
@@ -247,10 +325,14 @@ class _Restorer:
             raise ClientError(f"{problem}. Choose another disk, or leave one of them out with --topic")
         for name, level in survey.state.image.features.items():
             check_level(r.FeatureLevelRecord(name=name, feature_level=level))
-        _numbers(survey, generation)
+        _numbers(survey, generation)  # It raises an error if epochs or producer ids would overflow.
         return survey, make_plan(survey, remote_metadata, generation=generation, now_ms=self._environment.clock.wall_ms())
 
     def _take_over(self, cluster_id: str, first_seen: Link) -> Link:
+        """Make the new cluster the owner. `first_seen` was the newest link when the restore began.
+
+        Without --yes, it raises ClientError if the present owner is still renewing its claim.
+        """
         try:
             self._run(check_writable(self._store))
         except StoreError as error:
@@ -268,7 +350,7 @@ class _Restorer:
             self._on_progress(Progress(f"{restored}, has not run yet, and loses it now. {back}"))
         if not self._options.yes:
             self._run(self._check_unused(first_seen, wait_ms=silence_ms - age_ms))
-        self.is_taken = True
+        self.is_taken = True  # It is set first, because a write that fails may have had its effect.
         self._run(mend_links(self._store))
         return self._run(take_over(self._store, cluster_id=cluster_id, now_ms=environment.clock.wall_ms(), random=environment.random))
 
@@ -289,21 +371,24 @@ class _Restorer:
 
     def _write(
         self,
-        nodes: list[Settings],
+        cluster: _NewCluster,
         survey: Survey,
         plan: Plan,
         image: MetadataImage,
-        remote_metadata: NewTopic | None,
         *,
         cluster_id: str,
         link: Link | None,
         generation: int,
     ) -> None:
-        """The first active controller copies `bootstrap.checkpoint` to the metadata log, in one transaction."""
-        environment, numbers = self._environment, _numbers(survey, generation if link is None else link.generation)
+        """Write the logs, and then the metadata as `bootstrap.checkpoint`.
+
+        The first active controller copies that file to the metadata log, in one transaction.
+        """
+        environment, nodes = self._environment, cluster.nodes
+        numbers = _numbers(survey, generation)
         topics = dict(survey.chosen.topics)
-        if remote_metadata is not None:
-            topics[REMOTE_METADATA_TOPIC] = remote_metadata
+        if cluster.remote_metadata is not None:
+            topics[REMOTE_METADATA_TOPIC] = cluster.remote_metadata
         placed = place(topics.values(), self._options.node_ids)
         self._run(
             write_logs(
@@ -316,12 +401,19 @@ class _Restorer:
             write_bootstrap_checkpoint(environment.files, node.metadata_directory, encoded, now_ms=environment.clock.wall_ms())
 
 
+def _remove_retentions(survey: Survey, expired: list[ExpiredTopic]) -> None:
+    topics = survey.chosen.topics
+    for each in expired:
+        topics[each.topic] = keeping_all(topics[each.topic], survey)
+
+
 def _silence_ms(link: Link) -> int:
     """Return the time within which a running cluster adds the next link. A restored one that has never run adds none."""
     return max(SILENCE_MS_MIN, int(min(link.period_ms, PERIOD_MS_MAX) * WAIT_PERIODS)) if link.period_ms else 0
 
 
 def _numbers(survey: Survey, generation: int) -> Numbers:
+    """Return the first leader epoch and producer id. They skip all that earlier owners may have used."""
     epoch_max = max([survey.chosen.epoch_max, *(partition.epoch_max for partition in survey.all())])
     generations = max(1, generation - survey.state.head.stamp.generation)
     return numbers_after(epoch_max, survey.state.image.next_producer_id, generations=generations)

@@ -1,5 +1,7 @@
 """Builds the data of a new cluster from an archive. Start with `local/restore.py`, which has the order of the steps.
 
+docs/archive-reference.md explains the terms: moment, cut, copy, piece, head, state, generation.
+
 survey.py        reads the archive
 moments.py       chooses the moment, and its metadata
 topics.py        PURE chooses the topics

@@ -125,6 +125,11 @@ class _Downloader:
         return [source for _, source in sorted(self._begun, key=lambda ranked: ranked[0])]
 
     async def _advance(self) -> None:
+        """Try the best way that is left to get the next offset.
+
+        That is an intact source, then the spare sources, then the intact batches of a damaged one.
+        If none has the offset, a hole reaches to the next source. Each call uses one way up.
+        """
         holding = self._holding()
         whole = [source for source in holding if source not in self._failed and source.size_bytes is not None]
         if whole:

@@ -39,7 +39,11 @@ class History(NamedTuple):
         return _cache_of(self.entries)
 
     def continues(self, earlier: History) -> bool:
-        """Return True if this log may have had all records of another one."""
+        """Return True if this log may have had all records of another one.
+
+        It must have the same epoch at the other's last offset. If it has deleted that offset, and so
+        knows no epoch for it, its first epoch must not be an older one.
+        """
         if self.end_offset < earlier.end_offset:
             return False
         if not self.entries or not earlier.entries:

@@ -2,6 +2,10 @@
 
 It begins where it began at the moment, and has all records of the moment. Later records follow, if they are wanted. Remote segments stay
 in the archive as long as they follow each other whole. All other records are downloaded, from any object that has them.
+
+`_Chooser.run` has the steps. It first decides which offsets the log must have, from the cut, the
+heads, the manifests and the brokers' reports. Only then does it look for their records. So a missing
+object shows as a hole in that range, and can't be taken for records that the retention has removed.
 """
 
 from __future__ import annotations
@@ -14,7 +18,7 @@ from typing import Literal, NamedTuple
 from raftlog.core.controller.recovery import EPOCHS_SKIPPED
 from raftlog.core.log.epochs import EpochCache
 from raftlog.core.log.producers import ProducerStates
-from raftlog.core.tiering.copies import Head, Listing
+from raftlog.core.tiering.copies import Head, Listing, Stamp
 from raftlog.core.tiering.moments import Cut, MomentId
 from raftlog.core.tiering.objects import key_of
 from raftlog.core.tiering.progress import Position
@@ -45,9 +49,9 @@ class Goal(NamedTuple):
 
     moment: MomentId | None = None
     cut: Cut | None = None
-    keeps_later: bool = True
-    position: Position | None = None
-    take: Take | None = None
+    keeps_later: bool = True  # The records after the cut are restored, too.
+    position: Position | None = None  # From the last report of its leader.
+    take: Take | None = None  # After `archive.claim=take`, it tells whose segments are whose.
 
 
 @dataclass(slots=True)
@@ -59,8 +63,8 @@ class RestoredPartition:
     position: Position | None
     is_excluded: bool = False
     moment_end: Offset | None = None  # Where it ended at the moment.
-    lineage: Lineage | None = None
-    download: Download | None = None
+    lineage: Lineage | None = None  # The first part of the log, which stays in the archive.
+    download: Download | None = None  # The rest, which goes to the disks.
     head: Head | None = None  # The newest one that is used.
     handed_over: list[Described] = field(default_factory=list)  # The segments that the new cluster knows, and deletes in time.
     start_offset: Offset = 0
@@ -113,6 +117,8 @@ async def choose(store: ObjectStore, downloads: Downloads, segments: Segments, l
 
 
 class _Chooser:
+    """Fills in one RestoredPartition."""
+
     def __init__(self, store: ObjectStore, downloads: Downloads, segments: Segments, listing: Listing, kind: Kind, goal: Goal) -> None:
         self._found = RestoredPartition(segments.name, segments, goal.position, kind.is_excluded)
         self._problems: list[str] = []  # About objects. They count as losses only if records are lost.
@@ -122,13 +128,14 @@ class _Chooser:
         self._listing = listing
         self._kind = kind
         self._goal = goal
-        self._is_shadowed = False  # A later history lacks records of the moment.
+        self._has_diverged = False  # A leader after the moment has lost records of the moment.
         self._deleted_end: Offset = 0  # The former cluster has deleted the records below it, perhaps after the moment.
 
     async def run(self) -> RestoredPartition:
         found, position = self._found, self._goal.position
         stamp_epochs = (stamp.leader_epoch for stamp, _ in self._listing)
         found.epoch_max = max(self._segments.epoch_max, *stamp_epochs, NO_LEADER_EPOCH if position is None else position.leader_epoch)
+        # 1. Choose the history of the log, which is its leader epochs and its end.
         heads = await self._read_heads()
         history = await self._choose_history(heads)
         found.epoch_max = max(found.epoch_max, history.last_epoch)
@@ -137,15 +144,28 @@ class _Chooser:
         if found.is_excluded:
             self._leave_empty(history)
             return found
+        # 2. Decide which offsets it must have.
         self._set_range(history, heads)
+        # 3. Find their records. Each offset that no object has is a loss.
         await self._fill(history.epochs(), heads)
         found.head = heads[-1] if heads else None
         found.complete_ms = self._complete_ms()
-        self._problems += self._segments.problems_from(found.start_offset if not found.losses else 0)
-        (found.losses if found.losses else found.notices).extend(dict.fromkeys(self._problems))
+        self._report_problems()
         return found
 
+    def _report_problems(self) -> None:
+        """Name the damaged objects: as the causes of a loss, or as notices if nothing is lost."""
+        found = self._found
+        # After a loss, the start may have moved past the damaged segments.
+        first_offset = 0 if found.losses else found.start_offset
+        problems = dict.fromkeys([*self._problems, *self._segments.problems_from(first_offset)])
+        if found.losses:
+            found.losses += problems
+        else:
+            found.notices += problems
+
     def _leave_empty(self, history: History) -> None:
+        """Let an excluded partition begin at its highest known offset, so that none is used again."""
         position, cut = self._found.position, self._goal.cut
         ends = (history.end_offset, 0 if position is None else position.high_watermark, 0 if cut is None else cut.end_offset)
         self._found.empty_at(max(ends))
@@ -154,47 +174,63 @@ class _Chooser:
 
     async def _read_heads(self) -> list[Head]:
         """Return the heads that are used, the oldest first: that of the moment and the later ones, or else the newest."""
-        goal, stamps = self._goal, self._heads.stamps
-        if goal.cut is None or goal.moment is None:
-            stamps = stamps[-1:]
-        else:
-            cut, generation = goal.cut, goal.moment.generation
-            later = [stamp for stamp in stamps if stamp.generation >= generation and (cut.head is None or stamp > cut.head)]
-            has_records = cut.is_copied and cut.start_offset < cut.end_offset
-            stamps = [cut.head] if has_records and cut.head is not None else []
-            stamps += later if goal.keeps_later else []
-        heads = [head for stamp in stamps if (head := await self._heads.get(stamp)) is not None]
+        goal = self._goal
+        heads = [head for stamp in self._wanted_heads() if (head := await self._heads.get(stamp)) is not None]
         known_end = max([0 if goal.cut is None else goal.cut.end_offset, *(head.end_offset for head in heads)])
+        # If the leader has reported more records than all objects show, the newest head is lost.
         if goal.keeps_later and goal.position is not None and goal.position.archived_end > max(known_end, self._segments.end_offset):
             rebuilt = await self._heads.after_last()
             heads += [] if rebuilt is None else [rebuilt]
+        # A head from before a take may be the other cluster's. Segments are safer, if there are any.
         if goal.cut is None and heads and goal.take is not None and heads[-1].stamp.generation < goal.take.generation:
             if self._segments.whole:
                 return []
             self._found.losses.append("its copy is from before archive.claim=take, and may have the records of the other cluster")
         return heads
 
-    async def _choose_history(self, heads: Sequence[Head]) -> History:
+    def _wanted_heads(self) -> list[Stamp]:
         cut, moment = self._goal.cut, self._goal.moment
-        base = History((), 0) if cut is None else History(cut.epochs, cut.end_offset)
+        if cut is None or moment is None:
+            return self._heads.stamps[-1:]
+        stamps = []
+        if cut.head is not None and cut.is_copied and cut.start_offset < cut.end_offset:
+            stamps.append(cut.head)
+        if self._goal.keeps_later:
+            # The heads of earlier owners may have records that a restore has cut off.
+            own = (stamp for stamp in self._heads.stamps if stamp.generation >= moment.generation)
+            stamps += (stamp for stamp in own if cut.head is None or stamp > cut.head)
+        return stamps
+
+    async def _choose_history(self, heads: Sequence[Head]) -> History:
+        """Return the log of the moment, followed by the best later log that has all its records.
+
+        A log that lacks some of them never counts, because the groups of the moment rely on them.
+        """
+        cut, moment = self._goal.cut, self._goal.moment
+        at_moment = History((), 0) if cut is None else History(cut.epochs, cut.end_offset)
         if not self._goal.keeps_later:
-            return base
+            return at_moment
         generation = 0 if cut is None or moment is None else moment.generation
+        # A head and the indexes of a whole segment each tell the epochs of the whole log.
         candidates = [History(head.epochs, head.end_offset) for head in heads]
-        if (of_segments := await self._segments.newest_history(generation=generation, base=base)) is not None:
+        of_segments = await self._segments.newest_history(generation=generation, base=at_moment)
+        if of_segments is not None:
             candidates.append(of_segments)
-        fitting = [each for each in candidates if each.continues(base)]
-        later = max(fitting, key=lambda each: each.rank, default=base)
-        self._deleted_end = later.start_offset if later is not base else 0
-        ranges = [History(segment.epochs, segment.end_offset) for segment in self._segments.described(generation=generation)]
+        fitting = [each for each in candidates if each.continues(at_moment)]
+        later = max(fitting, key=lambda each: each.rank, default=at_moment)
+        self._deleted_end = later.start_offset if later is not at_moment else 0
+        # A damaged segment tells only its own epochs. It still extends the log, or its loss would not show.
         for last in sorted(self._segments.damaged_ranges(generation=generation), key=lambda each: each.rank):
-            if last.rank > later.rank and last.continues(base):
+            if last.rank > later.rank and last.continues(at_moment):
                 later = overlaid(later, last)
-        others = (each for each in (*candidates, *ranges) if not each.continues(base))
-        self._is_shadowed = bool(base.entries) and any(each.last_epoch > later.last_epoch for each in others)
-        return joined(base, later, [each.entries for each in (*candidates, *ranges)])
+        segments = self._segments.described(generation=generation)
+        known = [*candidates, *(History(each.epochs, each.end_offset) for each in segments)]
+        rejected = (each for each in known if not each.continues(at_moment))
+        self._has_diverged = bool(at_moment.entries) and any(each.last_epoch > later.last_epoch for each in rejected)
+        return joined(at_moment, later, [each.entries for each in known])
 
     def _set_range(self, history: History, heads: Sequence[Head]) -> None:
+        """Begin at the cut's start, or else at the last known start. End at the last archived record."""
         found, cut, position = self._found, self._goal.cut, self._found.position
         if cut is None and heads and not (self._kind.is_tiered and self._segments.whole):
             self._deleted_end = max(self._deleted_end, heads[-1].start_offset)
@@ -203,12 +239,13 @@ class _Chooser:
         found.end_offset = history.end_offset
         if position is not None:
             self._deleted_end = max(self._deleted_end, position.start_offset)
-            if self._goal.keeps_later and position.leader_epoch >= history.last_epoch and not self._is_shadowed:
+            # The report may know an end whose objects are all gone. They must show as a loss.
+            if self._goal.keeps_later and position.leader_epoch >= history.last_epoch and not self._has_diverged:
                 found.end_offset = max(found.end_offset, position.archived_end)
         found.start_offset = self._deleted_end if cut is None else cut.start_offset
         found.end_offset = max(found.end_offset, found.start_offset)
         found.moment_end = None if cut is None else cut.end_offset
-        if self._is_shadowed:
+        if self._has_diverged:
             found.notices.append("after the moment, a leader has lost records of it. They are restored, and that leader's later records are left out")
         elif cut is None and (others := self._segments.disagreeing(history.epochs(), found.start_offset)):
             offsets = f"{others.start} to {others.stop - 1}"
@@ -217,9 +254,11 @@ class _Chooser:
     # --- Its records ---
 
     async def _fill(self, epochs: EpochCache, heads: Sequence[Head]) -> None:
+        """Leave the first records in their remote segments if possible, and download the rest."""
         found, kind, segments = self._found, self._kind, self._segments
         await segments.verify(start_offset=found.start_offset, end_offset=found.end_offset)
         heads = _without_outdated(heads, kind.tombstones_ms)
+        # The first source of an offset wins. So the moment's head comes before later, compacted ones.
         sources = [source for head in heads for source in sources_of(found.name, head, epochs)]
         sources += segments.sources(epochs, end_offset=found.end_offset)
         holes = []
@@ -232,18 +271,33 @@ class _Chooser:
             found.lineage = await segments.lineage(epochs, start_offset=found.start_offset, end_offset=found.end_offset)
         local_offset = found.start_offset if found.lineage is None else found.lineage.last.end_offset
         if local_offset < found.end_offset:
-            needed = [source for source in sources if source.end_offset > local_offset]
-            wanted = Wanted(local_offset, found.end_offset, epochs, needed, lambda: self._spares(heads, epochs), found.lineage)
-            download = found.download = await self._downloads.get(found.name, wanted, is_kept=kind.is_kept)
-            self._problems += download.problems
-            holes += download.holes
-            self._fit_to(download)
-            if kind.tombstones_ms is not None and not set(needed).issuperset(download.used):
-                found.losses.append("some of its records come from an older copy, so keys that were deleted since then may be back")
+            holes += await self._download(local_offset, epochs, heads, sources)
         found.losses += self._losses(holes)
-        found.losses += segments.unknown_ends(found.end_offset) if self._goal.keeps_later else []
+        if self._goal.keeps_later:
+            found.losses += segments.unknown_ends(found.end_offset)
         if kind.is_tiered:
             found.handed_over = [each for each in segments.whole if self._is_handed_over(each.segment, local_offset)]
+
+    async def _download(self, start_offset: Offset, epochs: EpochCache, heads: Sequence[Head], sources: Sequence[Source]) -> list[range]:
+        """Download the log from an offset to its end, and return its holes."""
+        found, kind = self._found, self._kind
+        needed = [source for source in sources if source.end_offset > start_offset]
+        wanted = Wanted(
+            start_offset=start_offset,
+            end_offset=found.end_offset,
+            epochs=epochs,
+            sources=needed,
+            spares=lambda: self._spares(heads, epochs),
+            after=found.lineage,
+        )
+        download = await self._downloads.get(found.name, wanted, is_kept=kind.is_kept)
+        found.download = download
+        self._problems += download.problems
+        self._fit_to(download)
+        has_used_spares = not set(needed).issuperset(download.used)
+        if kind.tombstones_ms is not None and has_used_spares:
+            found.losses.append("some of its records come from an older copy, so keys that were deleted since then may be back")
+        return download.holes
 
     def _missing_start(self, sources: Sequence[Source]) -> range:
         """Return the offsets before the first source."""
@@ -269,22 +323,28 @@ class _Chooser:
             found.end_offset = found.start_offset if found.lineage is None else found.lineage.last.end_offset
 
     def _losses(self, holes: Iterable[range]) -> Iterator[str]:
+        """Name the holes. Records that were written and deleted after the moment are no loss."""
         found = self._found
         for hole in holes:
             is_later = found.moment_end is not None and hole.start >= found.moment_end
-            start_offset = max(hole.start, self._deleted_end) if is_later else hole.start  # Others were deleted before their upload.
+            start_offset = max(hole.start, self._deleted_end) if is_later else hole.start
             if start_offset < hole.stop:
                 yield f"the archive lacks the offsets {start_offset} to {hole.stop - 1}"
         if found.download is not None and found.download.aborted_count:
             found.notices.append(f"{counted(found.download.aborted_count, 'transaction')} reached into a gap, and are aborted there")
 
     def _is_handed_over(self, segment: RemoteSegment, local_offset: Offset) -> bool:
-        """Segments after a hole count, too, unless the downloaded records have other markers than they have."""
+        """Return True if the new cluster may rely on a remote segment.
+
+        It may also rely on those whose records were downloaded, unless the download has added abort
+        markers at a hole. The indexes of later segments do not know those.
+        """
         download = self._found.download
         is_same = download is None or not download.aborted_count
         return segment.end_offset <= (self._found.end_offset if is_same else local_offset)
 
     def _complete_ms(self) -> int:
+        """Return the latest time up to which the log is known to have all committed records, or 0."""
         found, moment = self._found, self._goal.moment
         times_ms = [0]
         if moment is not None and found.moment_end is not None and found.moment_end <= found.end_offset:
@@ -297,7 +357,10 @@ class _Chooser:
 
 
 def _without_outdated(heads: Sequence[Head], tombstones_ms: int | None) -> Sequence[Head]:
-    """Drop the heads before an upload that may lack tombstones for their records. Otherwise deleted keys would come back."""
+    """Drop the heads before an upload that may lack tombstones for their records. Otherwise deleted keys would come back.
+
+    That is an upload of the whole log, at least `delete.retention.ms` after the head before it.
+    """
     first = 0
     for place, (before, head) in enumerate(pairwise(heads), 1):
         if tombstones_ms is not None and head.renewed_ms != before.renewed_ms and head.cut_ms - before.cut_ms >= tombstones_ms:

@@ -1,4 +1,9 @@
-"""Turns a survey into the logs of the new cluster: it repairs groups, transactions and schema ids, and describes the remote segments."""
+"""Turns a survey into the logs of the new cluster. It needs no store.
+
+Users' topics and the schemas keep their archived records, and get markers that abort the open
+transactions. Internal topics get fresh logs: the groups as of the moment, no transactions, and in
+`__remote_log_metadata` the segments that stay in the archive.
+"""
 
 from __future__ import annotations
 
@@ -66,37 +71,69 @@ def make_plan(survey: Survey, remote_metadata: NewTopic | None, *, generation: i
 
 
 def _make_plan(survey: Survey, remote_metadata: NewTopic | None, *, generation: int, now_ms: int) -> Plan:
-    offsets, states = survey.partitions.get(GROUP_METADATA_TOPIC, []), survey.partitions.get(SHARE_STATE_TOPIC, [])
     own = [each for each in survey.all() if each.name.topic not in INTERNAL_TOPICS]
     ends = {_short(each.name): each.archived_end() for each in own if not each.is_excluded}
     last = _last_transactions(survey, ends)
-    rewound = Rewound({}, {})
-    if survey.moment is None and last is not None:
-        copies = [each.batches for each in offsets]
-        rewound = rewind_groups(copies, last.rewinds(), deleted_ms=_recent_deletions(survey, offsets))
-
-    def groups_now() -> RestoredGroups:
-        read = {each.name: range(each.start_offset, each.end_offset) for each in own if each.name.topic not in survey.chosen.undeleted}
-        return restore_groups(_group_logs(offsets), _group_logs(states if offsets else []), read, earlier=rewound.offsets, now_ms=now_ms)
-
-    groups = groups_now()
-    if _continue_after_groups(own, groups):
-        groups = groups_now()
+    rewound = _rewound(survey, last)
+    groups = _restored_groups(survey, own, rewound, now_ms=now_ms)
+    if _continue_after_groups(own, groups):  # Then those groups need not move.
+        groups = _restored_groups(survey, own, rewound, now_ms=now_ms)
     logs, schemas = [], []
     for each in own:
-        appended = [] if each.is_excluded or each.source == "empty" else abort_markers(ends[_short(each.name)].producers, now_ms=now_ms)
+        appended: list[bytes] = []
+        if not each.is_excluded and each.source != "empty":
+            appended = abort_markers(ends[_short(each.name)].producers, now_ms=now_ms)
         if each.name.topic in survey.schemas and each.name.partition == 0:
-            generations = generation - (1 if each.head is None else each.head.stamp.generation)
-            schemas.append(restore_schemas(each.batches, generations=max(1, generations), now_ms=now_ms))
-            appended.append(schemas[-1].gap)
+            restored = _restored_schemas(each, generation=generation, now_ms=now_ms)
+            schemas.append(restored)
+            appended.append(restored.gap)
         logs.append(NewLog(each.name, each, appended))
-    fresh = {GROUP_METADATA_TOPIC: dict(enumerate(groups.offsets)), SHARE_STATE_TOPIC: dict(enumerate(groups.share_states))}
-    internal = (each.name for each in survey.all() if each.name.topic in INTERNAL_TOPICS)
-    logs += (NewLog(name, None, fresh.get(name.topic, {}).get(name.partition, ())) for name in internal)
+    logs += _coordinator_logs(survey, groups)
     if remote_metadata is not None:
         logs += _remote_metadata_logs(remote_metadata, own, now_ms=now_ms)
     torn = [] if last is None else last.torn(rewound.applied)
     return Plan(logs, groups, schemas, torn)
+
+
+def _rewound(survey: Survey, last: LastTransactions | None) -> Rewound:
+    """Return the groups that must go back. A moment needs none: no offset in it is ahead."""
+    if survey.moment is not None or last is None:
+        return Rewound({}, {})
+    offsets = survey.partitions.get(GROUP_METADATA_TOPIC, [])
+    copies = [each.batches for each in offsets]
+    return rewind_groups(copies, last.rewinds(), deleted_ms=_recent_deletions(survey, offsets))
+
+
+def _restored_groups(survey: Survey, own: Sequence[RestoredPartition], rewound: Rewound, *, now_ms: int) -> RestoredGroups:
+    offsets = survey.partitions.get(GROUP_METADATA_TOPIC, [])
+    share_states = survey.partitions.get(SHARE_STATE_TOPIC, []) if offsets else []
+    # A topic of --deleted gets no offsets, because they may be for a later topic with its name.
+    read = [each for each in own if each.name.topic not in survey.chosen.undeleted]
+    return restore_groups(
+        _group_logs(offsets),
+        _group_logs(share_states),
+        {each.name: range(each.start_offset, each.end_offset) for each in read},
+        earlier=rewound.offsets,
+        now_ms=now_ms,
+    )
+
+
+def _restored_schemas(partition: RestoredPartition, *, generation: int, now_ms: int) -> RestoredSchemas:
+    """Skip schema ids once for each owner since the last upload, because each may have used some."""
+    uploaded_generation = 1 if partition.head is None else partition.head.stamp.generation
+    generations = max(1, generation - uploaded_generation)
+    return restore_schemas(partition.batches, generations=generations, now_ms=now_ms)
+
+
+def _coordinator_logs(survey: Survey, groups: RestoredGroups) -> Iterator[NewLog]:
+    """Yield the fresh logs of the internal topics. That of the transactions stays empty."""
+    fresh = {
+        GROUP_METADATA_TOPIC: dict(enumerate(groups.offsets)),
+        SHARE_STATE_TOPIC: dict(enumerate(groups.share_states)),
+    }
+    for name in (each.name for each in survey.all()):
+        if name.topic in INTERNAL_TOPICS:
+            yield NewLog(name, None, fresh.get(name.topic, {}).get(name.partition, ()))
 
 
 def _remote_metadata_logs(topic: NewTopic, partitions: Sequence[RestoredPartition], *, now_ms: int) -> Iterator[NewLog]:

@@ -58,7 +58,10 @@ class Damage(NamedTuple):
 
 
 class Lineage(NamedTuple):
-    """The segments of one log, up to `last`. `epochs` and `snapshot`, of its producers, are as of its end."""
+    """Remote segments that form one log without a gap, up to `last`.
+
+    `epochs` and `snapshot`, the state of the producers, are as of its end. A local log continues there.
+    """
 
     last: RemoteSegment
     epochs: EpochCache
@@ -146,7 +149,10 @@ class Segments:
         return None
 
     async def lineage(self, epochs: EpochCache, *, start_offset: Offset, end_offset: Offset) -> Lineage | None:
-        """Return the whole segments of a log that follow each other from its start on, or None."""
+        """Return the whole segments of a log that follow each other from its start on, or None.
+
+        If the indexes of the last one are damaged, it leaves `whole`, and the search begins again.
+        """
         while True:
             remote = RemotePartition(self.name)
             for described in sorted(self.whole, key=lambda each: each.segment.start_offset):

@@ -54,7 +54,7 @@ _Item = TypeVar("_Item")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Survey:
-    """What a restore brings back. `outdated` has the losses that concern all partitions.
+    """What a restore brings back. `general_losses` concern no single partition.
 
     `former` has the FORMER_SETTINGS of the lost cluster. `settings` are those of the new one, with the dynamic values of NEW_SETTINGS.
     """
@@ -66,7 +66,7 @@ class Survey:
     partitions: dict[TopicName, list[RestoredPartition]]
     deleted: Sequence[DeletedTopic]
     notices: list[str]
-    outdated: list[str]
+    general_losses: list[str]
     former: Settings
     settings: Settings
 
@@ -80,7 +80,7 @@ class Survey:
 
     @property
     def losses(self) -> list[str]:
-        return [*self.outdated, *(f"{partition.name}: {loss}" for partition in self.all() for loss in partition.losses)]
+        return [*self.general_losses, *(f"{partition.name}: {loss}" for partition in self.all() for loss in partition.losses)]
 
 
 async def for_each(items: Sequence[_Item], work: Callable[[_Item], Awaitable[None]], *, at_once: int, text: str, on_progress: OnProgress) -> None:
@@ -154,21 +154,7 @@ class Surveyor:
             )
         goals = _Goals(basis, reports, deleted, takes, undeleted=chosen.undeleted, keeps_later=at is None)
         kinds = {name: self._kind_of(topic, former) for name, topic in chosen.topics.items()}
-        found: dict[RemoteName, RestoredPartition] = {}
-
-        async def look_at(name: RemoteName) -> None:
-            goal, kind = goals.of(name), kinds[name.topic]
-            if goal.cut is not None and goal.cut.is_archived:  # The setting may have changed since the moment.
-                kind = kind._replace(is_excluded=False)
-            elif not goal.keeps_later:
-                kind = kind._replace(is_excluded=True)
-            segments = await reader.segments_of(name, goal.take)
-            found[name] = await choose(store, self._downloads, segments, listings.get(name, {}), kind, goal)
-
-        await for_each(names, look_at, at_once=PARTITIONS_AT_ONCE, text="reading partitions", on_progress=self._on_progress)
-        partitions: dict[TopicName, list[RestoredPartition]] = {}
-        for name in names:
-            partitions.setdefault(name.topic, []).append(found[name])
+        partitions = await self._read_partitions(names, listings, kinds, goals)
         if self._selection.downloads_all:
             chosen.topics.update({name: untiered(topic) for name, topic in chosen.topics.items()})
         if self._selection.verifies:
@@ -184,10 +170,37 @@ class Surveyor:
             partitions=partitions,
             deleted=deleted,
             notices=[*notices, *basis.notices, *holder_notices(basis, reports), *chosen.notices],
-            outdated=basis.losses,
+            general_losses=basis.losses,
             former=former,
             settings=replace(self._settings, **{KEYS[name].field: _former_value(state, name) for name in NEW_SETTINGS if name in dynamic}),
         )
+
+    async def _read_partitions(
+        self,
+        names: Sequence[RemoteName],
+        listings: Mapping[RemoteName, copies.Listing],
+        kinds: Mapping[TopicName, Kind],
+        goals: _Goals,
+    ) -> dict[TopicName, list[RestoredPartition]]:
+        """Decide what each partition has, and download the records that it needs on the disks."""
+        found: dict[RemoteName, RestoredPartition] = {}
+
+        async def read(name: RemoteName) -> None:
+            goal, kind = goals.of(name), kinds[name.topic]
+            # `archive.exclude.topics` may have changed since the moment, so the cut decides.
+            if goal.cut is not None and goal.cut.is_archived:
+                kind = kind._replace(is_excluded=False)
+            elif not goal.keeps_later:
+                kind = kind._replace(is_excluded=True)
+            segments = await self._segments.segments_of(name, goal.take)
+            listing = listings.get(name, {})
+            found[name] = await choose(self._store, self._downloads, segments, listing, kind, goal)
+
+        await for_each(names, read, at_once=PARTITIONS_AT_ONCE, text="reading partitions", on_progress=self._on_progress)
+        partitions: dict[TopicName, list[RestoredPartition]] = {}
+        for name in names:
+            partitions.setdefault(name.topic, []).append(found[name])
+        return partitions
 
     def _former_settings(self, state: State) -> Settings:
         return replace(self._settings, **{KEYS[name].field: _former_value(state, name) for name in FORMER_SETTINGS})
@@ -195,6 +208,10 @@ class Surveyor:
     async def _choose_topics(
         self, basis: Basis, deleted: Sequence[DeletedTopic], takes: Mapping[TopicId, Take], copied: Iterable[RemoteName], former: Settings
     ) -> Chosen:
+        """Choose the topics, also those that are too new for the archived metadata.
+
+        Only their objects show these. Objects that a take or a note of a deletion explains do not count.
+        """
         state, earlier = basis.state, basis.earlier
         taken = {topic_id for topic_id, take in takes.items() if take.generation <= state.head.stamp.generation}
         if len(taken) < len(takes):
@@ -265,11 +282,15 @@ class _Goals:
         self._recent_positions = positions_of(report for report in all_reports if report.generation >= generation)
 
     def of(self, name: RemoteName) -> Goal:
+        """Return a goal without a cut if the moment does not apply to the partition.
+
+        That is so without a moment, for a topic of --deleted, and for one that was excluded then.
+        """
         key, take = (name.topic_id, name.partition), self._takes.get(name.topic_id)
         if self._moment is None or name.topic in self._undeleted:
             return Goal(position=self._positions.get(key), take=take)
         cut = self._cuts.get(key)
-        if cut is None:  # It was created after the moment.
+        if cut is None:  # It was created after the moment, or was excluded and had no leader.
             cut = Cut(name.topic_id, name.partition, 0, 0, epochs=(), head=None, is_copied=False, is_tiered=False)
         elif not cut.is_archived and self._keeps_later:
             return Goal(position=self._positions.get(key), take=take)

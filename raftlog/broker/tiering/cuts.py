@@ -1,6 +1,10 @@
 """A broker's part in a moment: it cuts the partitions that it leads, and uploads their records. `recorder.py` has the order of the steps.
 
-From its cut until its upload, a partition is not compacted beyond the cut, and DeleteRecords waits a little.
+To cut a partition is to note its start and its end. The log itself does not change.
+
+The archive must get the records between the two as they were. So until their upload, the partition
+is not compacted beyond the cut, and DeleteRecords waits a little. If records are deleted anyway, or
+the leader changes, an Obstacle ends the recording, and the archive keeps its last moment.
 """
 
 from __future__ import annotations
@@ -37,7 +41,7 @@ SILENCE_MS_MAX: Final = 30_000  # Without a question for so long, the keeper has
 
 
 class Obstacle(Exception):
-    """The moment can't be completed. The message names the partition."""
+    """The moment can't be completed. The message names the partition or the broker, for the operator."""
 
 
 class _End(NamedTuple):
@@ -53,7 +57,7 @@ class _GroupTopics(NamedTuple):
 
 
 @dataclass(slots=True, kw_only=True)
-class _Open:
+class _PendingCut:
     """A cut whose records are not known to be in the archive yet."""
 
     copy: Copy
@@ -61,17 +65,19 @@ class _Open:
     is_tiered: bool
     start_offset: Offset
     tiered_end: Offset  # Remote segments had the records below it when the start was noted.
-    end: _End | None = None
+    end: _End | None = None  # None until the step that notes it.
     is_overdue: bool = False  # DeleteRecords has waited for it in vain, and does not wait again.
 
 
 @dataclass(slots=True, kw_only=True)
 class _Recording:
+    """This broker's part of one moment. Each cut moves from `pending` to `done`."""
+
     id: MomentId
     begun_ms: int  # This and the next are monotonic times.
     asked_ms: int
     committed_count: int = 0  # Of transactions, when the pause took effect.
-    open: dict[TopicPartition, _Open] = field(default_factory=dict)
+    pending: dict[TopicPartition, _PendingCut] = field(default_factory=dict)
     done: dict[Copy, Cut] = field(default_factory=dict)
     group_topics: _GroupTopics | None = None  # Until they are compared with the moment's.
     obstacle: str = ""
@@ -128,7 +134,7 @@ class Cuts:
         elif step is Step.RECORDS:
             await self._note_ends(recording, lambda copy: not copy.led.has_schemas)
         elif step is Step.RESUME:
-            await self._note_ends(recording, lambda _: True)
+            await self._note_ends(recording, lambda _: True)  # Only the schemas are left.
             self._resume(recording)
         elif step is Step.CANCEL:
             self._give_up(recording, "the keeper has given it up")
@@ -137,6 +143,7 @@ class Cuts:
         return Answer(metadata_offset=self._replicas.image.offset)
 
     async def _collect(self, recording: _Recording, metadata_offset: Offset) -> Answer:
+        """Return the cuts, or what they are still waiting for. The keeper then asks again."""
         if recording.group_topics is not None:
             image = self._replicas.image
             if image.offset < metadata_offset:
@@ -144,8 +151,8 @@ class Cuts:
             await _refuse_recreated(recording.group_topics, image)
             recording.group_topics = None
             _require_alive(recording)
-        if recording.open:
-            return Answer(holder=_waiting_text(next(iter(recording.open.values()))))
+        if recording.pending:
+            return Answer(holder=_waiting_text(next(iter(recording.pending.values()))))
         return Answer(cuts=list(recording.done.values()))
 
     async def _led(self) -> AsyncIterator[Copy]:
@@ -158,6 +165,7 @@ class Cuts:
     # --- Between two moments ---
 
     async def _look(self, question: Question) -> Answer:
+        """Learn which moments the archive has, and say for how long changes have waited for the next."""
         history, recording = self._archive.history, self._recording
         history.newest = question.moment
         if recording is not None and recording.id == question.moment:
@@ -191,6 +199,7 @@ class Cuts:
         self.work.spawn(self._watch(self._recording))
 
     async def _await_markers(self, recording: _Recording) -> None:
+        """Wait until the transactions that began to commit before the pause have all their markers."""
         clock = self._archive.clock
         while (partition := self._transactions.committing_partition()) is not None:
             if clock.monotonic_ms() - recording.begun_ms > MARKERS_MS_MAX:
@@ -205,12 +214,13 @@ class Cuts:
             log = led.partition.log
             is_tiered = log.config.remote_storage_enable
             led.untiered_from = None if is_tiered else (led.untiered_from or recording.id)
-            recording.open[led.partition.name] = _Open(
+            recording.pending[led.partition.name] = _PendingCut(
                 copy=copy, mode=led.mode, is_tiered=is_tiered, start_offset=log.earliest_offset, tiered_end=led.tiered_end()
             )
 
     async def _note_ends(self, recording: _Recording, is_next: Callable[[Copy], bool]) -> None:
-        for number, cut in enumerate(list(recording.open.values()), 1):
+        """Note the end of each partition that `is_next` accepts, unless an earlier step has done so."""
+        for number, cut in enumerate(list(recording.pending.values()), 1):
             _require_alive(recording)
             if cut.end is None and is_next(cut.copy):
                 cut.end = _end_of(cut)
@@ -219,6 +229,10 @@ class Cuts:
                 await asyncio.sleep(0)
 
     def _resume(self, recording: _Recording) -> None:
+        """End the pause, and begin the uploads. Raises Obstacle if the pause has not held.
+
+        A pause ends by itself after a while. A commit could then be in only some of the cuts.
+        """
         transactions = self._transactions
         was_quiet = (
             transactions.commit_pause.is_on
@@ -235,9 +249,9 @@ class Cuts:
         if recording is self._recording:
             self._transactions.commit_pause.end()
         recording.obstacle = recording.obstacle or reason
-        for cut in recording.open.values():
+        for cut in recording.pending.values():
             _release(cut)
-        recording.open.clear()
+        recording.pending.clear()
 
     async def _watch(self, recording: _Recording) -> None:
         """Give a moment up if its keeper has failed."""
@@ -245,7 +259,7 @@ class Cuts:
         while recording is self._recording and not recording.obstacle:
             await asyncio.sleep(archive.look_ms / 1000)
             silence_ms = archive.clock.monotonic_ms() - recording.asked_ms
-            if recording.open and silence_ms > SILENCE_MS_MAX + archive.look_ms:
+            if recording.pending and silence_ms > SILENCE_MS_MAX + archive.look_ms:
                 self._give_up(recording, "the keeper was silent for too long")
 
     # --- Uploading ---
@@ -253,8 +267,8 @@ class Cuts:
     async def _upload_all(self, recording: _Recording) -> None:
         pause_ms: float = UPLOAD_LOOK_MS_MIN
         try:
-            while recording.open:
-                for number, cut in enumerate(list(recording.open.values()), 1):
+            while recording.pending:
+                for number, cut in enumerate(list(recording.pending.values()), 1):
                     _require_alive(recording)
                     self._advance(recording, cut)
                     if number % PARTITIONS_PER_SLICE == 0:
@@ -264,7 +278,7 @@ class Cuts:
         except Obstacle as obstacle:
             self._give_up(recording, str(obstacle))
 
-    def _advance(self, recording: _Recording, cut: _Open) -> None:
+    def _advance(self, recording: _Recording, cut: _PendingCut) -> None:
         """Complete a cut if the archive has its records. Otherwise begin their upload."""
         assert cut.end is not None
         archive, copy, led = self._archive, cut.copy, cut.copy.led
@@ -282,7 +296,7 @@ class Cuts:
                 is_copied=cut.mode is Mode.COPIED,
                 is_tiered=cut.is_tiered,
             )
-            _release(recording.open.pop(led.partition.name))
+            _release(recording.pending.pop(led.partition.name))
             return
         waited_ms = archive.clock.monotonic_ms() - recording.begun_ms
         if config.compacts and waited_ms > COMPACTION_WAIT_INTERVALS * archive.settings.archive_interval_ms:
@@ -293,8 +307,12 @@ class Cuts:
             tier.wanted_end = cut.end.offset
             self._upload(tier)
 
-    def _is_archived(self, cut: _Open, end_offset: Offset) -> bool:
-        """Raises Obstacle if records of the cut were deleted before their upload."""
+    def _is_archived(self, cut: _PendingCut, end_offset: Offset) -> bool:
+        """Return True if the archive has the records of a cut.
+
+        An archive that reaches the end may still lack the first ones, if they were deleted before
+        their upload. That raises Obstacle.
+        """
         led, log = cut.copy.led, cut.copy.led.partition.log
         first_offset = max(cut.start_offset, cut.tiered_end)
         if cut.mode is Mode.EXCLUDED or end_offset <= cut.start_offset:
@@ -328,10 +346,10 @@ class Cuts:
         for cut in awaited:
             cut.is_overdue = has_waited
 
-    def _awaited(self, partitions: Collection[TopicPartition]) -> list[_Open]:
+    def _awaited(self, partitions: Collection[TopicPartition]) -> list[_PendingCut]:
         if self._recording is None:
             return []
-        cuts = map(self._recording.open.get, partitions)
+        cuts = map(self._recording.pending.get, partitions)
         return [cut for cut in cuts if cut is not None and not cut.is_overdue]
 
 
@@ -354,8 +372,11 @@ async def _refuse_recreated(former: _GroupTopics, image: MetadataImage) -> None:
             raise Obstacle(f"{name} was created again, and groups may still have offsets on the former topic")
 
 
-def _end_of(cut: _Open) -> _End:
-    """Return where the committed records of a partition end now. Raises Obstacle."""
+def _end_of(cut: _PendingCut) -> _End:
+    """Return where the committed records of a partition end now. Raises Obstacle.
+
+    The high watermark of a new or cut-off leader may be too low: it could lack acknowledged output.
+    """
     led, partition = cut.copy.led, cut.copy.led.partition
     end_offset = partition.high_watermark
     if cut.mode is Mode.EXCLUDED:
@@ -367,14 +388,15 @@ def _end_of(cut: _Open) -> _End:
     return _End(end_offset, epochs)
 
 
-def _release(cut: _Open) -> None:
+def _release(cut: _PendingCut) -> None:
+    """Let compaction and uploads follow their usual rules again."""
     led = cut.copy.led
     led.partition.log.compaction_limit = None
     if led.tier is not None:
         led.tier.wanted_end = 0
 
 
-def _waiting_text(cut: _Open) -> str:
+def _waiting_text(cut: _PendingCut) -> str:
     led = cut.copy.led
     if cut.mode is Mode.TIERED and cut.end is not None and led.partition.last_stable_offset < cut.end.offset:
         return f"{led.name} has an open transaction"

@@ -1,7 +1,10 @@
 """What the moments in the archive still need. Each deletion from the archive asks here first.
 
-Start offsets and the stamps of heads only grow, so the oldest moment speaks for all. A broker that learns late that it was given up only
-keeps too much. A broker that knows no moment yet keeps everything.
+Start offsets and the stamps of heads only grow. So if all from the oldest moment on is kept, each
+later moment has what it needs. In doubt a broker keeps too much: if it has not yet learned that the
+oldest moment was given up, if it knows no moment, or if a partition is newer than that moment.
+
+`--free` is the one exception: see `freeing.py`.
 """
 
 from __future__ import annotations
@@ -70,7 +73,10 @@ class History:
         return None if cut is None or cut.head is None else min(cut.head, newest)
 
     def needs_copy(self, name: RemoteName, newest: Stamp | None) -> bool:
-        """Return True if a moment may need the copy of a partition that is no longer copied."""
+        """Return True if a moment may need the copy of a partition that is no longer copied.
+
+        If `newest` was written after the oldest moment, a later moment may rely on it.
+        """
         cut = self._cut(name)
         return self.is_on and (cut is None or cut.is_copied or cut.head != newest)
 

@@ -62,11 +62,15 @@ class Merges:
         return Limits.of(tier.partition.log.config, interval_ms=interval_ms)
 
     def _basis(self, tier: Tier) -> tuple[object, ...]:
+        """Return a value that changes whenever a search might find something new."""
         remote = self._archive.topic.catalog.of(tier.name)
         return len(remote.finished), remote.removal_count, tier.partition.log.config
 
     async def step(self, tier: Tier) -> None:
-        """Merge one run, or delete its sources. Raises StoreError."""
+        """Merge one run, begin the grace time of its sources, or delete them. Raises StoreError.
+
+        Call it only if `is_due`, which is what waits for the end of the grace time.
+        """
         archive, state = self._archive, self._state_of(tier)
         if state is None:
             return
@@ -104,6 +108,7 @@ class Merges:
         return step
 
     def _is_usable(self, tier: Tier, state: MergeState, segment: RemoteSegment) -> bool:
+        """Return True if a segment has committed records of this leader's log, and is not being deleted."""
         partition, remote = tier.partition, self._archive.topic.catalog.of(tier.name)
         last_offset = segment.end_offset - 1
         return (
@@ -176,7 +181,11 @@ class Merges:
     # --- Deleting ---
 
     async def _delete_sources(self, tier: Tier, state: MergeState, merged: RemoteSegment, sources: Sequence[RemoteSegment]) -> None:
-        """The first goes first: Kafka looks for an offset only in the last segment that begins before it."""
+        """Read the merged segment back, and then delete its sources in the order of their offsets.
+
+        Kafka looks for an offset only in the last segment that begins at or before it. In another
+        order, an earlier source would hide the merged segment.
+        """
         archive = self._archive
 
         def is_allowed() -> bool:

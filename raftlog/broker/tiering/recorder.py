@@ -2,14 +2,19 @@
 
 Brokers share no instant, and their clocks may differ. So a moment is an order of steps, each of which ends on all brokers before the next:
 
-1. Commits of transactions pause, for some milliseconds. Now each transaction has its markers in all its partitions, or in none.
-2. The brokers note what refers to records or removes them: the start offsets, and the ends of the groups' logs. Then the keeper notes
-   the metadata, which has the deletions of topics.
-3. The brokers note the ends of the other logs. A program writes before it commits or deletes its input, so these have its output.
-4. They note the ends of the schemas, which those records use. Commits continue.
-5. They upload the records. Only then is the moment written.
+1. PAUSE: transactions can't commit, for some milliseconds. Now each has its commit markers in all
+   its partitions, or in none. Aborts need no pause, because a restore aborts all that is open.
+2. REFERENCES: the brokers note what refers to records or removes them: the start offsets, and the
+   ends of the groups' logs. Then the keeper notes the metadata, which has the deletions of topics.
+3. RECORDS: the brokers note the ends of the other logs. A program writes its output before it
+   commits an offset or deletes its input, so these have the output for all that step 2 has.
+4. RESUME: they note the ends of the schemas, which those records use. Transactions commit again.
+5. COLLECT: they upload the records. Only then is the moment written.
 
 A moment is recorded only if something has changed. If a step fails, the moment is given up, and another one begins.
+
+The keeper works in rounds, called looks: it gives up old moments, asks the brokers what has
+changed, and records a moment if one is due. `cuts.py` has the brokers' side.
 """
 
 from __future__ import annotations
@@ -65,7 +70,8 @@ class Recorder:
         self._recorded_id: MomentId | None = None  # The name of that moment.
         self._unchanged_ms = 0  # The last monotonic time at which that moment had the metadata.
         self._requested = asyncio.Event()
-        self._begun_number = self._ended_number = self._succeeded_number = 0  # The last such looks.
+        # The looks are numbered, so that a request can wait for one that has begun after it.
+        self._begun_number = self._ended_number = self._succeeded_number = 0
         self._obstacle = ""  # Why the last look has failed.
 
     async def answer(self, question: Question) -> Answer:
@@ -105,6 +111,7 @@ class Recorder:
         return self._keeper.is_active and self._archive.history.is_on
 
     def _has_metadata(self) -> bool:
+        """Return True if this keeper's last moment has each change of the metadata that matters."""
         if self._recorded is None:
             return False
         generation, offset = self._recorded
@@ -170,6 +177,7 @@ class Recorder:
     # --- Old moments ---
 
     async def _give_up_old(self) -> None:
+        """Delete the expired moments. Only then may the brokers delete what those have needed."""
         archive, clock = self._archive, self._archive.clock
         if self._listed_ms is None or clock.monotonic_ms() - self._listed_ms >= archive.settings.archive_interval_ms:
             self._moments = await list_moments(archive.store)
@@ -181,6 +189,11 @@ class Recorder:
             await archive.claim.confirm()
             await archive.store.delete([moment_id.key for moment_id in old])
             del self._moments[: len(old)]
+        await self._protect_from_oldest()
+
+    async def _protect_from_oldest(self) -> None:
+        """Tell `History` the oldest moment that can be read. In doubt, it keeps an earlier one."""
+        archive = self._archive
         self._damaged.intersection_update(self._moments)
         for oldest in (each for each in self._moments if each not in self._damaged):
             try:
@@ -237,6 +250,7 @@ class Recorder:
         """Take the first four steps, and return the metadata of the moment."""
         await self._ask_all(Question(Step.PAUSE, moment_id))
         answers = await self._ask_all(Question(Step.REFERENCES, moment_id))
+        # The metadata must have each topic that any broker knows. It may hold a program's output.
         known_offset = max(answer.metadata_offset for answer in answers)
         try:
             image = await self._metadata.wait_for(lambda image: image.offset >= known_offset, timeout_ms=STEP_TIMEOUT_MS)
@@ -266,6 +280,10 @@ class Recorder:
         return cuts
 
     async def _write(self, moment_id: MomentId, link: Link, image: MetadataImage, cuts: list[Cut]) -> None:
+        """Write the moment if it has exactly one cut for each archived partition of its metadata.
+
+        A partition whose leader has changed during the steps may have two cuts, or none.
+        """
         archive = self._archive
         found = {(cut.topic_id, cut.partition) for cut in cuts}
         if len(found) < len(cuts):
@@ -294,6 +312,7 @@ class Recorder:
     # --- Asking ---
 
     def _broker_ids(self) -> list[NodeId]:
+        """Return the brokers that take part. A fenced one leads no partition."""
         own_id = self._archive.settings.node_id
         brokers = self._metadata.image.brokers
         return sorted(node_id for node_id, broker in brokers.items() if node_id == own_id or not broker.fenced)

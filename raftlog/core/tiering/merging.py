@@ -49,9 +49,10 @@ class Limits:
 
 @dataclass(frozen=True, kw_only=True)
 class Step:
-    """What to do next. Without `sources` it is nothing, and without `merged` it is to merge them.
+    """What to do next.
 
-    Otherwise `merged` has all their records, and they are to be deleted.
+    Without `sources`, there is nothing to do. With only `sources`, they are to be merged. With
+    `merged`, too, that segment has all their records, and they are to be deleted.
     """
 
     settled_offset: Offset  # The next search may begin here.
@@ -118,6 +119,7 @@ def next_step(
         if run is None:
             run = _Run(segment)
         elif not (may_use and run.try_add(segment, limits)):
+            # The run is complete. One at the end of the log may still grow, so it is never merged.
             if len(run.segments) >= SOURCES_MIN:
                 return Step(settled_offset=settled_offset, sources=run.segments)
             run = _Run(run.last)
