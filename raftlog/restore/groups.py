@@ -7,7 +7,7 @@ So a group that has committed only after the moment begins at the start.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, Literal, NamedTuple, TypeAlias
 
@@ -42,8 +42,8 @@ class MovedGroup:
     """A group that continues at `offset` and not at `former_offset`.
 
     The reason is "moment" if it has committed after the moment, and "start" or "end" if its offset lay outside the partition.
-    Without a moment, it is "recreated" if the offset may belong to a deleted topic of the same name,
-    and "transaction" if the records that it wrote together with its offset may be lost.
+    It is "recreated" if the offset may belong to a deleted topic of the same name. Without a moment,
+    it is "transaction" if the records that it wrote together with its offset may be lost.
     """
 
     group: GroupId
@@ -89,9 +89,14 @@ def restore_groups(
     logs: Mapping[RemoteName, range],
     *,
     earlier: Mapping[OffsetKey, EarlierOffset] = {},
+    unwritten: Container[tuple[TopicName, int]] = (),
     now_ms: int,
 ) -> RestoredGroups:
-    """Take each partition of the two topics, and the offsets of the restored partitions. Raises CorruptMessage, InvalidRecord."""
+    """Take each partition of the two topics, and the offsets of the restored partitions.
+
+    `earlier` replaces archived offsets. `unwritten` are the partitions that got their first record
+    after the moment. Raises CorruptMessage, InvalidRecord.
+    """
     archived: dict[ValueKey, Struct | None] = {key: value for copy in offsets for key, value in newest_values(copy.at_moment).items()}
     last = {key: value for copy in offsets for key, value in newest_values(copy.batches).items() if isinstance(value, OffsetValue)}
     archived |= dict.fromkeys(key for key in last if key not in archived)
@@ -103,6 +108,9 @@ def restore_groups(
             if (log := by_name.get((key.topic, key.partition))) is None:
                 continue
             chosen = earlier.get(key, EarlierOffset(value, "moment"))
+            if value is not None and value.offset > 0 and (key.topic, key.partition) in unwritten:
+                # The coordinator had not yet removed the offsets of a deleted topic with this name.
+                chosen = EarlierOffset(None, "recreated")
             values[kind, key], move = _offset(key, chosen, last.get((kind, key)), log, now_ms=now_ms)
             moved += [move] if move.offset != move.former_offset else []
         elif isinstance(value, GroupValue):

@@ -114,6 +114,7 @@ def _restored_groups(survey: Survey, own: Sequence[RestoredPartition], rewound: 
         _group_logs(share_states),
         {each.name: range(each.start_offset, each.end_offset) for each in read},
         earlier=rewound.offsets,
+        unwritten={_short(each.name) for each in read if each.moment_end == 0 and each.end_offset > 0},
         now_ms=now_ms,
     )
 

@@ -18,7 +18,7 @@ from raftlog.core.tiering.moments import MOMENTS, MomentId
 from raftlog.core.tiering.state import DELETED
 from raftlog.errors import CoordinatorNotAvailable, ErrorCode
 from raftlog.ids import GROUP_METADATA_TOPIC, TopicPartition
-from raftlog.protocol.acls import Operation
+from raftlog.protocol.acls import Operation, PatternType, Permission, ResourceType
 from raftlog.protocol.archive_questions import NOW
 from raftlog.protocol.messages import ApiKey
 from raftlog.restore.groups import MovedGroup
@@ -26,7 +26,7 @@ from raftlog.restore.topics import Selection
 from raftlog.server.authorization.access import Access
 from raftlog.server.broker_role import BrokerRole
 from raftlog.slices import at_once
-from raftlog.storage.archived_moments import give_up_moments, list_moments
+from raftlog.storage.archived_moments import list_moments
 from raftlog.testing.simulation.memory_store import StoreFault
 from tests.simulation.cluster.groups import coordinator_of
 from tests.simulation.cluster.planting import around
@@ -254,8 +254,8 @@ async def test_moments_that_are_given_up_free_their_objects_without_a_write(scen
     await program.purge("work", 6)
     await asyncio.sleep(INTERVAL_S)
     scene.store.set_fault(StoreFault.DOWN, only=lambda method, _: method in ("put", "create"))
-    *old, newest = await list_moments(scene.store.client())
-    assert await give_up_moments(scene.store.client(), before_ms=newest.time_ms + HOUR_MS) == old
+    *old, _ = await list_moments(scene.store.client())
+    await scene.store.client().delete([each.key for each in old])
     await scene.until(lambda: not any(key.startswith("work-") for key in scene.store.objects))
 
 
@@ -346,6 +346,43 @@ async def test_only_a_broker_may_pause_commits(scene: Scene) -> None:
     with around(Access, "allows", as_client):
         answer = await scene.ask(scene.cluster.bootstrap_ports()[0], ApiKey.DESCRIBE_CONFIGS, {"resources": [resource]}, version=4)
     assert answer.results[0].error_code == ErrorCode.cluster_authorization_failed
+
+
+@on_stage(
+    archive_history_ms=HOUR_MS,
+    authorizer_class_name="org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+    allow_everyone_if_no_acl_found="true",
+)
+async def test_an_earlier_moment_has_the_acls_users_and_schemas_that_were_removed(scene: Scene) -> None:
+    async def held(cluster: Scene) -> tuple[int, int, list[bytes | None]]:
+        image, schemas = cluster.cluster.newest, await Program(cluster).read_all("_schemas")
+        return len(image.acls), len(image.scram), [each.value for each in schemas if each.key == key]
+
+    program, key = Program(scene), b'{"keytype":"SCHEMA","subject":"orders","version":1,"magic":1}'
+    schema = b'{"subject":"orders","version":1,"id":1,"schema":"\\"int\\"","deleted":false}'
+    rule = {"operation": Operation.READ, "permission_type": Permission.ALLOW}
+    resource = {"resource_type": ResourceType.TOPIC, "resource_name": "orders", "resource_pattern_type": PatternType.LITERAL}
+    user = {"name": "alice", "mechanism": 1}
+    password = {"iterations": 4096, "salt": b"salt", "salted_password": bytes(32)}
+    await program.create("_schemas", COMPACTED)
+    await program.write("_schemas", [(key, schema)])
+    await program.ask_anyone(ApiKey.CREATE_ACLS, {"creations": [resource | rule | {"principal": "User:alice", "host": "*"}]})
+    port = scene.cluster.bootstrap_ports()[0]
+    await scene.ask(port, ApiKey.ALTER_USER_SCRAM_CREDENTIALS, {"deletions": [], "upsertions": [user | password]}, version=0)
+    await asyncio.sleep(2 * INTERVAL_S)
+    before_ms = scene.cluster.clocks[1].wall_ms()
+
+    any_name = {"resource_name_filter": None, "principal_filter": None, "host_filter": None}
+    kinds = {"resource_type_filter": ResourceType.TOPIC, "pattern_type_filter": PatternType.LITERAL}
+    await program.ask_anyone(ApiKey.DELETE_ACLS, {"filters": [any_name | kinds | rule]})
+    await scene.ask(port, ApiKey.ALTER_USER_SCRAM_CREDENTIALS, {"deletions": [user], "upsertions": []}, version=0)
+    await program.write("_schemas", [(key, None)])
+    await asyncio.sleep(2 * INTERVAL_S)
+
+    for at, expected in ((before_ms, (1, 1, [schema])), ("latest", (0, 0, [schema, None]))):
+        restored, _ = await restore(scene.store, Selection(at=at), read_only=True)
+        assert await held(restored) == expected
+        await restored.cluster.kill(1)
 
 
 @on_stage(archive_deleted_topics_retention_ms=0)
@@ -459,3 +496,18 @@ async def test_a_moment_is_given_up_if_a_topic_is_recreated_after_the_groups_wer
         await scene.write(2)
         await recreated.wait()
     await check_no_input_is_skipped(scene)
+
+
+@on_stage()
+async def test_a_topic_from_after_the_moment_gets_no_offset_of_a_former_topic(scene: Scene) -> None:
+    program = await with_offset(scene)
+    with mock.patch.object(GroupShard, "expire", side_effect=CoordinatorNotAvailable("it lags")):
+        await program.delete(TOPIC)
+        await asyncio.sleep(2 * INTERVAL_S)
+    scene.store.set_fault(StoreFault.DOWN, only=lambda method, key: method == "put" and key.startswith(MOMENTS))
+    await scene.create(**UNTIERED)
+    await scene.write(3)
+    await asyncio.sleep(2 * INTERVAL_S)
+    restored, _ = await restore(scene.store, Selection())
+    assert len(await numbers_in(restored, TOPIC)) == 3
+    assert await Program(restored).committed("stage", TOPIC) == 0
