@@ -7,6 +7,7 @@ import inspect
 import logging
 import re
 import signal
+import threading
 from collections.abc import Generator, Iterator
 from pathlib import Path
 from typing import Any
@@ -127,7 +128,7 @@ def pytest_fixture_setup(fixturedef: pytest.FixtureDef[Any]) -> Generator[None, 
 
 @pytest.fixture(scope="module", autouse=True)
 def no_lasting_clients(request: pytest.FixtureRequest) -> Iterator[None]:
-    """End the registries and the clients of librdkafka that a file leaves behind. They keep connecting to the ports of its clusters.
+    """End the registries and the clients that a file leaves behind. They keep connecting to the ports of its clusters.
 
     They could create topics in the next cluster on such a port, also in that of another worker. A producer ends when it is collected.
     """
@@ -135,6 +136,20 @@ def no_lasting_clients(request: pytest.FixtureRequest) -> Iterator[None]:
         yield
     if "confluent_kafka" in request.path.read_text(encoding="utf-8"):
         gc.collect()
+    stop_kafka_python()
+
+
+def stop_kafka_python() -> None:
+    """Stop the threads of kafka-python. Each connection that is refused to them leaks a socket.
+
+    The clients' own `close` is of no use here: it gives up if records are still waiting.
+    """
+    for thread in threading.enumerate():
+        if thread.name.startswith("kafka-io-") and (run_forever := getattr(thread, "_target", None)):
+            run_forever.__self__.stop(timeout_ms=1000)
+        elif hasattr(thread, "force_close"):  # It is the sender of a producer.
+            thread.force_close()
+            thread.join(timeout=1)
 
 
 @pytest.fixture(scope="session", autouse=True)

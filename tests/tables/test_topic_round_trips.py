@@ -267,7 +267,7 @@ def test_headers_in_the_usual_forms() -> None:
             records_of(pa.table({"_headers": wrong}))
 
 
-def test_no_socket_is_left_to_the_garbage_collector(topic_with: TopicWith) -> None:
+def test_no_socket_is_left_to_the_garbage_collector(topic_with: TopicWith, cluster: Cluster) -> None:
     topic = topic_with()
     gc.collect()
     with warnings.catch_warnings(record=True) as caught:
@@ -275,7 +275,9 @@ def test_no_socket_is_left_to_the_garbage_collector(topic_with: TopicWith) -> No
         write(topic, pa.table({"n": [1]}), schema="derive")
         read(topic)
         gc.collect()
-    assert [str(each.message) for each in caught] == []
+    # The warnings are those of the whole process, so only connections to this cluster count.
+    port = cluster.bootstrap_servers.rpartition(":")[2]
+    assert [str(each.message) for each in caught if f", {port})>" in str(each.message)] == []
 
 
 def test_schemas_of_other_subjects_are_not_dropped_silently(topic_with: Callable[..., str], admin: Admin, tmp_path: Path) -> None:
