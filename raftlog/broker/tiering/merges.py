@@ -22,7 +22,7 @@ from raftlog.core.tiering.objects import BLOCK_BYTES, LOG, Indexes, key_of
 from raftlog.core.tiering.segments import RemoteSegment, SegmentState
 from raftlog.environment import Buffer
 from raftlog.errors import ObjectDamaged, ObjectMissing
-from raftlog.slices import in_slices
+from raftlog.slices import in_slices, others_run
 from raftlog.storage.extracts import Extract, Joined
 
 GRACE_INTERVALS: Final = 3
@@ -37,6 +37,7 @@ class Merges:
         self._files = files
         self._removals = removals
         self._turn = asyncio.Lock()
+        self._searching = asyncio.Lock()
 
     def is_due(self, tier: Tier) -> bool:
         """Return True if `step` may have something to do."""
@@ -106,7 +107,10 @@ class Merges:
             offset=state.settled_offset,
             is_usable=lambda segment: self._is_usable(tier, state, segment),
         )
-        step = await in_slices(search)
+        # After a start all partitions are due at once. Their slices must not add up in one turn.
+        async with self._searching:
+            await others_run()
+            step = await in_slices(search)
         # Until then, a new leader takes the last segments of its predecessor for unusable.
         if tier.partition.high_watermark >= state.leading.epoch_start_offset:
             state.settled_offset = step.settled_offset
