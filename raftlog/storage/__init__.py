@@ -17,6 +17,7 @@ archived_moments.py     lists, reads and gives up an archive's moments
 archived_copies.py      reads an archive's copies of partitions, and the brokers' progress
 stores/                 the buckets and directories of the archive
 log_checks.py           checks what was read, and closes damaged segments to readers
+batch_checks.py         the check of the batches of one read
 rebuilding.py, repairs.py   build derived files again; replace damaged segments
 damage/                 inspects a segment, and saves its intact batches
 segment_checksums.py, checked_json.py   what the batches of a segment can't prove; our own small files with a checksum

@@ -63,25 +63,36 @@ def without_empty_batches(batches: Buffer) -> Generator[None, None, Buffer]:
     return b"".join([*kept, view[kept_end:]]) if kept else batches
 
 
-async def read_records(log: Log, offset: Offset, *, size_bytes_max: int, end_offset: Offset, minimum_one_batch: bool) -> Buffer:
+async def read_records(
+    log: Log,
+    offset: Offset,
+    *,
+    size_bytes_max: int,
+    end_offset: Offset,
+    minimum_one_batch: bool,
+    is_checked: bool = False,
+) -> Buffer:
     """As `Log.read_cold`, but begin with the first batch that has a record at or after `offset`, however far away it is.
 
     If there is none below `end_offset`, return a control record before it, so that the consumer continues there.
+    With `is_checked`, all batches are checked, also those that are skipped.
     """
-    batches = await log.read_cold(offset, size_bytes_max=size_bytes_max, end_offset=end_offset, minimum_one_batch=minimum_one_batch)
+    read = log.read_checked if is_checked else log.read_cold
+    batches = await read(offset, size_bytes_max=size_bytes_max, end_offset=end_offset, minimum_one_batch=minimum_one_batch)
     if not len(batches) or has_record(batches, offset):
         return batches
-    next_offset, is_record = await _skip(log, offset, end_offset)
+    next_offset, is_record = await _skip(log, offset, end_offset, is_checked=is_checked)
     if is_record:
-        return await log.read_cold(next_offset, size_bytes_max=size_bytes_max, end_offset=end_offset, minimum_one_batch=minimum_one_batch)
+        return await read(next_offset, size_bytes_max=size_bytes_max, end_offset=end_offset, minimum_one_batch=minimum_one_batch)
     return encode_skip(next_offset - 1, epoch=log.epochs.epoch_at(next_offset - 1)) if next_offset > offset else b""
 
 
-async def _skip(log: Log, offset: Offset, end_offset: Offset) -> tuple[Offset, bool]:
+async def _skip(log: Log, offset: Offset, end_offset: Offset, *, is_checked: bool) -> tuple[Offset, bool]:
     """Return how far there is no record from `offset` on, and whether a batch with one follows there."""
+    read = log.read_checked if is_checked else log.read_cold
     next_offset = offset
     while next_offset < end_offset:
-        batches = await log.read_cold(next_offset, size_bytes_max=SKIPPED_BYTES, end_offset=end_offset, minimum_one_batch=True)
+        batches = await read(next_offset, size_bytes_max=SKIPPED_BYTES, end_offset=end_offset, minimum_one_batch=True)
         if not len(batches):  # The next batch reaches beyond `end_offset`.
             break
         for position, header in iterate_headers(batches):

@@ -7,11 +7,9 @@ then inspects the segment, and opens what is intact. So a false alarm costs a mo
 from __future__ import annotations
 
 import logging
-from collections.abc import Generator
 from contextlib import closing
 from typing import Final
 
-from raftlog.core.log.placeholders import is_missing
 from raftlog.environment import Buffer
 from raftlog.errors import (
     ApiError,
@@ -21,15 +19,13 @@ from raftlog.errors import (
     UnsupportedForMessageFormat,
 )
 from raftlog.ids import Offset
-from raftlog.protocol.batches import BatchHeader, parse_header, verify
+from raftlog.protocol.batches import parse_header
 from raftlog.slices import in_slices
+from raftlog.storage.batch_checks import BatchCheck
 from raftlog.storage.damage.inspection import (
-    BATCHES_PER_SLICE,
-    MISSING_REASON,
     ExpectedSegment,
     Inspection,
     SegmentIndexes,
-    has_known_epoch,
     inspect,
 )
 from raftlog.storage.damage.ranges import DamagedRange
@@ -40,6 +36,7 @@ from raftlog.storage.scanning import Scan
 from raftlog.storage.segment import Segment
 from raftlog.storage.segment_checksums import Layout
 from raftlog.storage.segment_files import INDEX_SUFFIX, TIME_INDEX_SUFFIX
+from raftlog.storage.segments import EndsEarly
 from raftlog.storage.steps import run_blocking
 
 GAPS_TRUSTED_MS: Final = 60_000  # After an inspection. A reader needs one for each segment, not for each read.
@@ -79,8 +76,10 @@ class LogChecks(LogState):
         Raises RecordsDamaged, KafkaStorageError. If segments change meanwhile, nothing is known.
         """
         changes = self.segments.changes
+        check = BatchCheck(batches, start_offset, self.epochs)
         try:
-            has_gaps = await in_slices(self._has_gaps(batches, start_offset))
+            await in_slices(check.in_slices())
+            has_gaps = check.has_gaps or not await self._is_end_confirmed(check, end_offset)
         except (CorruptMessage, UnsupportedForMessageFormat) as error:
             if changes == self.segments.changes:
                 raise self.suspect(start_offset, str(error)) from None
@@ -94,36 +93,27 @@ class LogChecks(LogState):
         if len(batches) and parse_header(batches).base_offset >= next_offset:
             await self._require_valid_gaps(self.segments.holding(next_offset))
 
-    def _has_gaps(self, batches: Buffer, start_offset: Offset) -> Generator[None, None, bool]:
-        """Check each batch. Raises CorruptMessage, UnsupportedForMessageFormat. Works in slices."""
-        view = memoryview(batches)
-        has_gaps = False
-        position = 0
-        count = 0
-        previous: BatchHeader | None = None
-        while position < len(view):
-            header = verify(view, position)
-            if previous is None:
-                has_gaps = header.base_offset > start_offset
-            elif header.base_offset != start_offset:
-                if header.base_offset < start_offset:
-                    raise CorruptMessage(f"offset {header.base_offset} follows offset {start_offset - 1}")
-                has_gaps = True
-            if previous is None or header.leader_epoch != previous.leader_epoch:
-                self._require_known_epoch(header)
-            if header.record_count == 0 and is_missing(header):
-                raise CorruptMessage(MISSING_REASON)
-            start_offset = header.base_offset + header.last_offset_delta + 1
-            position += header.size_bytes
-            previous = header
-            count += 1
-            if count % BATCHES_PER_SLICE == 0:
-                yield
-        return has_gaps
+    def check_at_once(self, batches: Buffer, start_offset: Offset, *, count_max: int) -> int | None:
+        """Return the number of batches if they are intact. Return None if only `check` can tell."""
+        check = BatchCheck(batches, start_offset, self.epochs)
+        try:
+            check.advance(count_max)
+        except (CorruptMessage, UnsupportedForMessageFormat):
+            return None
+        if not check.is_done or check.has_gaps or check.needs_next_batch:
+            return None
+        return check.count
 
-    def _require_known_epoch(self, header: BatchHeader) -> None:
-        if not has_known_epoch(header, self.epochs):
-            raise CorruptMessage(f"the batch at offset {header.base_offset} has leader epoch {header.leader_epoch}")
+    async def _is_end_confirmed(self, check: BatchCheck, end_offset: Offset) -> bool:
+        """Return False if the batches should be followed by another one, and it begins elsewhere."""
+        offset = check.next_offset
+        if not check.needs_next_batch or offset in (end_offset, self.log_end_offset):
+            return True
+        try:
+            following = await self.segments.read_cold(offset, 1, None, True)
+            return len(following) > 0 and parse_header(following).base_offset == offset
+        except (EndsEarly, StorageError, CorruptMessage):
+            return False
 
     async def _require_valid_gaps(self, segment: Segment) -> None:
         checked_ms = segment.gaps_checked_ms

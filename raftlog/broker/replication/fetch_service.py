@@ -6,6 +6,8 @@
 - If there is too little data, the fetch is parked. This costs nothing until one of its partitions changes. `resume` then reads the
   changed partitions again.
 - Cold data is read in a thread, and so is the way past many batches without records in a compacted log: `_read_cold`.
+- A `read_committed` fetch gets only checked batches: `_is_checked`. `_read_cold` checks those that
+  are too many for one turn of the event loop, or that look wrong.
 - Records that are only in the archive come last: `_read_remote`. A follower is told to continue after them.
 """
 
@@ -28,7 +30,7 @@ from raftlog.config.node import RACK_AWARE_SELECTOR
 from raftlog.core.replication.leader import LeaderState
 from raftlog.core.replication.readers import nearest_replica
 from raftlog.core.replication.throttle import Throttle
-from raftlog.environment import Clock, FileRange, Records, head_of
+from raftlog.environment import Buffer, Clock, FileRange, Records, head_of
 from raftlog.errors import (
     ApiError,
     ErrorCode,
@@ -55,6 +57,7 @@ _NOT_READ: Final = Fetched(OK)
 # the cost of the thread that asks. If that happened in every fetch, the event loop would need twice the time for a MiB.
 READ_AHEAD_BYTES: Final = 8 * 1024 * 1024
 FILTERED_AT_ONCE_BYTES_MAX: Final = 16 * 1024  # Empty batches are removed from larger reads in slices.
+CHECKED_AT_ONCE_MAX: Final = 2000  # So many batches of one fetch are checked in about 3 ms.
 
 
 class Fetch(Waiter):
@@ -127,6 +130,7 @@ class FetchService:
         self._on_storage_error = on_storage_error
         self._background = BackgroundTasks()
         self._remote: RemoteFetches | None = None  # None without an archive.
+        self._checks_left = 0  # So many more batches may be checked in this pass over a fetch.
         self.purgatory = FetchPurgatory()
         self.is_cut_off: Callable[[], bool] = lambda: False  # True if other brokers may lead its partitions by now.
 
@@ -165,7 +169,7 @@ class FetchService:
 
     def read_range(self, partition: Partition, limits: FetchLimits, target: FetchTarget) -> Fetched | None:
         """Return a consumer's result if it is a range of a local file, and large enough. Otherwise return None: `serve` finds the reason."""
-        if target.fetch_offset < partition.log.segments.bases[0]:
+        if target.fetch_offset < partition.log.segments.bases[0] or _is_checked(partition, limits):
             return None
         try:
             result = self._read(partition, limits, target, 0, None)
@@ -207,6 +211,7 @@ class FetchService:
         topic: TopicName | TopicId | None = None
         siblings: Mapping[int, Partition] = {}
         is_denied = False
+        self._checks_left = CHECKED_AT_ONCE_MAX
         for index in indexes:
             target = targets[index]
             if target.topic is not topic:  # Looked up once per topic: hashing its id costs as much as all the rest of a look-up.
@@ -279,13 +284,24 @@ class FetchService:
         if records is None:
             return None
         if limits.replica_id < 0 and len(records):
-            if partition.is_read_checked or not has_record(records, target.fetch_offset):
+            if _is_checked(partition, limits) and not self._is_intact(partition, target, records):
+                return None
+            if not has_record(records, target.fetch_offset):
                 return None
             if _may_have_empty_batches(partition, target.fetch_offset):
                 if len(records) > FILTERED_AT_ONCE_BYTES_MAX:
                     return None
                 return self._fetched(partition, limits, records)._replace(records=at_once(without_empty_batches(records)))
         return self._fetched(partition, limits, records)
+
+    def _is_intact(self, partition: Partition, target: FetchTarget, records: Buffer) -> bool:
+        """Return True if the batches were checked now. Otherwise `_load` has to decide."""
+        count = partition.log.check_at_once(records, target.fetch_offset, count_max=self._checks_left)
+        if count is None:
+            self._checks_left = 0  # The attempt may have taken all the time.
+            return False
+        self._checks_left -= count
+        return True
 
     async def _read_cold(self, fetch: Fetch, cold: Sequence[int]) -> None:
         """Read what takes longer, then answer the fetch, also after an unexpected error."""
@@ -349,10 +365,11 @@ class FetchService:
             if partition.check_fetch(target) is None and (lent := _lend(partition, limits, target, size_bytes_max)):
                 return self._fetched(partition, limits, lent)
         end_offset = partition.readable_end(limits)
-        read = log.read_cold if limits.is_follower else partial(read_records, log)
+        is_checked = _is_checked(partition, limits)
+        read = log.read_checked if is_checked else log.read_cold
+        if not limits.is_follower:
+            read = partial(read_records, log, is_checked=is_checked)
         records = await read(target.fetch_offset, size_bytes_max=size_bytes_max, end_offset=end_offset, minimum_one_batch=is_first)
-        if partition.is_read_checked and len(records):
-            await log.check(records, start_offset=target.fetch_offset, end_offset=end_offset)
         sent = records
         if not limits.is_follower and _may_have_empty_batches(partition, target.fetch_offset):
             sent = await in_slices(without_empty_batches(records))
@@ -470,10 +487,15 @@ class FetchService:
         return partition is not None and target.fetch_offset > partition.log.log_end_offset and self.is_cut_off()
 
 
+def _is_checked(partition: Partition, limits: FetchLimits) -> bool:
+    """True if a consumer must get only batches that this broker has checked."""
+    return limits.isolation is not READ_UNCOMMITTED or partition.is_read_checked
+
+
 def _lend(partition: Partition, limits: FetchLimits, target: FetchTarget, size_bytes_max: int) -> Records | None:
     """Return the records as a range of their file. Return nothing if they must be copied, and None if they are cold."""
     offset, end_offset = target.fetch_offset, partition.readable_end(limits)
-    if limits.replica_id < 0 and (partition.is_read_checked or _may_have_empty_batches(partition, offset)):
+    if limits.replica_id < 0 and (_is_checked(partition, limits) or _may_have_empty_batches(partition, offset)):
         return b""
     lent = lending.lend(partition.log, offset, size_bytes_max=size_bytes_max, end_offset=end_offset, high_watermark=partition.high_watermark)
     if lent and limits.replica_id < 0 and not has_record(head_of(lent), offset):

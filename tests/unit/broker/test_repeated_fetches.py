@@ -65,7 +65,7 @@ class Consumer:
         return response
 
 
-@pytest.mark.parametrize(("version", "has_session", "isolation"), [(11, False, 0), (11, True, 1), (12, True, 0), (13, False, 1), (18, True, 1)])
+@pytest.mark.parametrize(("version", "has_session", "isolation"), [(11, False, 0), (11, True, 0), (12, True, 1), (13, False, 0), (18, True, 0)])
 def test_the_responses_are_those_of_the_general_path(tmp_path: Path, version: int, has_session: bool, isolation: int) -> None:
     async def main() -> None:
         async with one_broker(tmp_path) as (controller, broker):
@@ -93,7 +93,8 @@ def test_the_responses_are_those_of_the_general_path(tmp_path: Path, version: in
                 assert sent[0] == sent[1], step
                 for found in (found for topic in response.responses for found in topic.partitions if found.partition_index == 0):
                     offset = max([offset, *(header.end_offset for _, header in iterate_headers(found.records or b""))])
-            assert fast.shortcuts > 30 and not general.shortcuts
+            assert not general.shortcuts
+            assert fast.shortcuts == 0 if isolation else fast.shortcuts > 30  # Checked batches are copied.
 
     asyncio.run(main())
 

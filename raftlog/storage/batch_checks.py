@@ -1,0 +1,76 @@
+"""Checks batches that were read from a log: their CRCs, and the offsets and epochs that no CRC covers."""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+
+from raftlog.core.log.epochs import NO_OFFSET, EpochCache
+from raftlog.core.log.placeholders import is_missing
+from raftlog.environment import Buffer
+from raftlog.errors import CorruptMessage
+from raftlog.ids import NO_LEADER_EPOCH, Offset
+from raftlog.protocol.batches import PREFIX_BYTES, BatchHeader, verify
+from raftlog.storage.damage.inspection import BATCHES_PER_SLICE, MISSING_REASON, NEVER, has_known_epoch
+
+
+class BatchCheck:
+    """The check of one read. Each method raises CorruptMessage and UnsupportedForMessageFormat."""
+
+    def __init__(self, batches: Buffer, start_offset: Offset, epochs: EpochCache) -> None:
+        self.count = 0  # The number of batches that were checked.
+        self.next_offset = start_offset
+        self.has_gaps = False
+        self._begins_early = False
+        self._view = memoryview(batches)
+        self._position = 0
+        self._epochs = epochs
+        self._epoch = NO_LEADER_EPOCH  # The batches must have it up to `_epoch_end`.
+        self._epoch_end: Offset = NO_OFFSET
+
+    @property
+    def is_done(self) -> bool:
+        return self._position >= len(self._view)
+
+    @property
+    def needs_next_batch(self) -> bool:
+        """True if only the next batch can confirm the offsets: the read is the rest of one batch."""
+        return self._begins_early and self.count == 1
+
+    def in_slices(self) -> Generator[None]:
+        """Check all batches."""
+        self.advance(BATCHES_PER_SLICE)
+        while not self.is_done:
+            yield
+            self.advance(BATCHES_PER_SLICE)
+
+    def advance(self, count_max: int) -> None:
+        """Check the next batches, at most `count_max`."""
+        view = self._view
+        for _ in range(count_max):
+            if self._position >= len(view):
+                return
+            header = verify(view, self._position)
+            if header.base_offset != self.next_offset:
+                self._note_jump(header.base_offset)
+            self.next_offset = header.base_offset + header.last_offset_delta + 1
+            if header.leader_epoch != self._epoch or self.next_offset > self._epoch_end:
+                self._check_epoch(header)
+            if header.record_count == 0 and is_missing(header):
+                raise CorruptMessage(MISSING_REASON)
+            self._position += header.length + PREFIX_BYTES
+            self.count += 1
+
+    def _note_jump(self, base_offset: Offset) -> None:
+        if base_offset > self.next_offset:
+            self.has_gaps = True
+        elif self.count == 0:
+            self._begins_early = True
+        else:
+            raise CorruptMessage(f"offset {base_offset} follows offset {self.next_offset - 1}")
+
+    def _check_epoch(self, header: BatchHeader) -> None:
+        if not has_known_epoch(header, self._epochs):
+            raise CorruptMessage(f"the batch at offset {header.base_offset} has leader epoch {header.leader_epoch}")
+        later_starts = self._epochs.starts_between(header.last_offset, NEVER)
+        self._epoch = header.leader_epoch
+        self._epoch_end = later_starts[0] if later_starts else NEVER

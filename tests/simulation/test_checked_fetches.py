@@ -1,0 +1,74 @@
+"""A `read_committed` fetch never returns a damaged batch. Under the virtual clock."""
+
+from __future__ import annotations
+
+from unittest import mock
+
+import pytest
+
+from raftlog.broker.replication import fetch_service
+from raftlog.errors import ErrorCode
+from raftlog.protocol.batches import HEADER_BYTES, iterate_headers
+from tests.simulation.cluster.tiering.scenes import TOPIC, Scene, on_stage
+from tests.simulation.test_readers_after_damage import LOCAL, forget_damage_errors
+
+# These are positions in a batch: the lowest byte of each field.
+BASE_OFFSET = 7
+LENGTH = 11
+LEADER_EPOCH = 15
+RECORDS = HEADER_BYTES + 20
+WITHOUT_COPY = {"archive.exclude.topics": TOPIC}
+
+
+def flip(scene: Scene, offset: int, place: int) -> None:
+    """Flip the lowest bit of a byte in the leader's batch that begins at `offset`."""
+    segment = scene.log().segments.holding(offset)
+    content = scene.cluster.disks[scene.leader()].read(segment.path())
+    (start,) = (position for position, header in iterate_headers(content) if header.base_offset == offset)
+    segment.file.write_at(start + place, (bytes([content[start + place] ^ 1]),))
+
+
+async def fetch_after_repair(scene: Scene, offset: int, *, size_bytes: int = 1 << 20) -> bytes:
+    """Return the first batches that a consumer gets if it retries after errors."""
+    for _ in range(200):
+        (found,) = await scene.fetch({0: offset}, size_bytes=size_bytes)
+        if found.records:
+            forget_damage_errors(scene)
+            return bytes(found.records)
+        assert found.error_code in (ErrorCode.none, ErrorCode.kafka_storage_error, ErrorCode.not_leader_or_follower)
+    raise AssertionError("the consumer gets no records")
+
+
+@pytest.mark.parametrize("count_max", [2, fetch_service.CHECKED_AT_ONCE_MAX])
+@pytest.mark.parametrize("place", [BASE_OFFSET, LENGTH, LEADER_EPOCH, RECORDS])
+@on_stage(nodes=2, **WITHOUT_COPY)
+async def test_a_fetch_has_only_intact_batches(scene: Scene, place: int, count_max: int) -> None:
+    await scene.create(1, 2, **LOCAL)
+    await scene.write(5)
+    with mock.patch.object(fetch_service, "CHECKED_AT_ONCE_MAX", count_max):
+        intact = await fetch_after_repair(scene, 0)
+        flip(scene, 3, place)
+        assert intact.startswith(await fetch_after_repair(scene, 0))
+        assert intact.endswith(await fetch_after_repair(scene, 3))
+
+
+@on_stage(nodes=2, **WITHOUT_COPY)
+async def test_a_batch_does_not_pass_with_the_epoch_of_the_one_before(scene: Scene) -> None:
+    await scene.create(1, 2, **LOCAL)
+    await scene.write(2)
+    await scene.move_to(2, 1)
+    await scene.write(2)
+    assert scene.log().epochs.entries() == [(0, 0), (1, 2)]
+    intact = await fetch_after_repair(scene, 0)
+    flip(scene, 2, LEADER_EPOCH)
+    assert await fetch_after_repair(scene, 0) == intact
+
+
+@on_stage(nodes=2, **WITHOUT_COPY)
+async def test_a_single_batch_does_not_pass_with_a_lower_offset(scene: Scene) -> None:
+    await scene.create(1, 2, **LOCAL)
+    await scene.write(3, records=3)
+    intact = await fetch_after_repair(scene, 3, size_bytes=1)
+    assert await fetch_after_repair(scene, 4, size_bytes=1) == intact
+    flip(scene, 3, BASE_OFFSET)
+    assert await fetch_after_repair(scene, 3, size_bytes=1) == intact
