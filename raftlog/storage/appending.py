@@ -11,7 +11,7 @@ from raftlog.core.log.newcomers import Newcomers
 from raftlog.core.log.producers import AppendedBatch
 from raftlog.core.log.transactions import Verification
 from raftlog.environment import Buffer
-from raftlog.errors import CorruptMessage, InvalidRecord, KafkaStorageError, RaftlogError, RecordListTooLarge, StorageError
+from raftlog.errors import CorruptMessage, InvalidRecord, KafkaStorageError, NotEnoughReplicas, RaftlogError, RecordListTooLarge, StorageError
 from raftlog.ids import NO_TIMESTAMP, LeaderEpoch, Offset
 from raftlog.protocol.batches import (
     CONTROL,
@@ -96,6 +96,8 @@ class LogAppends(LogState):
         size_bytes = len(view)
         if size_bytes > config.segment_bytes:
             raise RecordListTooLarge(f"{size_bytes} bytes of records are more than segment.bytes {config.segment_bytes}")
+        if self.earliest_offset < self.log_start_offset and from_client:
+            self._refuse_forgotten_producers(headers)
         stamps = config.message_timestamp_type == "LogAppendTime"
         if len(headers) == 1:
             header = headers[0]
@@ -114,6 +116,15 @@ class LogAppends(LogState):
             if duplicate is not None:
                 return self._as_appended(duplicate, stamps=stamps)
         return self._append_several(view, headers, leader_epoch, now_ms, stamps=stamps)
+
+    def _refuse_forgotten_producers(self, headers: list[BatchHeader]) -> None:
+        """Let a producer retry if its batch may repeat an archived one that this log has forgotten."""
+        if not self.lacks_archived_producers:
+            return
+        for header in headers:
+            state = self.producers.get(header.producer_id)
+            if header.producer_id >= 0 and (state is None or not state.batches):
+                raise NotEnoughReplicas(f"{self.topic_partition} has to read its producers from the archive first")
 
     def _append_several(self, view: memoryview, headers: list[BatchHeader], leader_epoch: LeaderEpoch, now_ms: int, *, stamps: bool) -> Appended:
         first_offset = base_offset = self.log_end_offset

@@ -50,6 +50,7 @@ class LogCuts(LogChecks):
     async def _producers_at(self, offset: Offset) -> ProducerStates | None:
         """Return the producers of the batches that end at or below `offset`, or None if the log was changed or closed meanwhile.
 
+        The result is also None while the log `lacks_archived_producers`.
         Raises RecordsDamaged, KafkaStorageError, StorageError.
         """
         changes, now_ms = self.segments.changes, self._clock.expiry_ms()
@@ -57,7 +58,11 @@ class LogCuts(LogChecks):
         def is_changed() -> bool:
             return changes != self.segments.changes or self._failure is not None
 
+        if self.lacks_archived_producers:
+            return None
         producers, start_offset = await in_slices(self._snapshots.read(now_ms=now_ms, offset_max=offset))
+        if self.lacks_archived_producers:  # The read has found the snapshot damaged.
+            return None
         for segment, segment_end in self.segments.with_ends(self.log_end_offset):
             offsets = range(max(segment.base_offset, start_offset), min(segment_end, offset))
             if not offsets:

@@ -64,6 +64,7 @@ class LogState:
         self._snapshots = loaded.snapshots
         self._clock = clock
         self._flushing = asyncio.Lock()
+        self._replaying = asyncio.Lock()
         self._failure: str | None = None  # Why nothing can be appended any more: the disk failed, or the log is closed.
         self.is_copied = False  # To another disk. Compaction waits: it could remove a tombstone, but not the older record in the copy.
         self.keeps_tombstones = False  # And markers, while the whole log is read for the archive. A round that has begun may still remove some.
@@ -98,6 +99,14 @@ class LogState:
     def _forget_removed_damage(self) -> None:
         if self.damage.ranges:
             self.damage.keep_within(range(self.log_start_offset, self.log_end_offset))
+
+    @property
+    def lacks_archived_producers(self) -> bool:
+        """True if the snapshot is lost that stands in for the archived records. See tiered.py."""
+        local_offset = self.segments.bases[0]
+        if self.earliest_offset >= local_offset or not self.config.remote_storage_enable:
+            return False
+        return not self._snapshots.has(local_offset)
 
     @property
     def directory(self) -> str:

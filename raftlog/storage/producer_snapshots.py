@@ -36,6 +36,10 @@ class ProducerSnapshots:
         """True if a snapshot waits for `write`. The next `begin` would replace it."""
         return self._begun is not None
 
+    def has(self, offset: Offset) -> bool:
+        """True if there is a snapshot as of this offset, and no read has found it damaged."""
+        return offset in self._offsets
+
     def begin(self, producers: ProducerStates, end_offset: Offset) -> None:
         """Keep the producers as of the log's end for a snapshot, which `write` makes. One that is there, but was never read, is replaced."""
         newest = self._offsets[-1] if self._offsets else 0

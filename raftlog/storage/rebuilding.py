@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 
 from raftlog.core.log.producers import ProducerStates
+from raftlog.environment import Buffer
 from raftlog.errors import CorruptMessage, StorageError, UnsupportedForMessageFormat
 from raftlog.ids import NO_UUID, Offset
 from raftlog.protocol.batches import iterate_batches, verify
@@ -144,10 +145,43 @@ class LogRebuilds(LogReads):
         Return False if the log was changed meanwhile. The result is final only if the log has no damage.
         Raises CorruptMessage.
         """
+        async with self._replaying:
+            changes = self.segments.changes
+            start_offset = self.segments.holding(offset).base_offset
+            reading = self._snapshots.read(now_ms=self._clock.expiry_ms(), offset_max=start_offset)
+            producers, snapshot_offset = await in_slices(reading)
+            if changes != self.segments.changes:
+                return False
+            next_offset = max(snapshot_offset, self.segments.bases[0])
+            return await self._replay(producers, next_offset, start_offset=start_offset)
+
+    async def restore_archived_producers(self, offset: Offset, snapshot: Buffer) -> bool:
+        """Take the lost snapshot of the first segment, at `offset`, and replay the log on top of it.
+
+        Return False if the log was changed meanwhile. Raises CorruptMessage.
+        """
         changes = self.segments.changes
-        start_offset = self.segments.holding(offset).base_offset
-        producers, next_offset = await in_slices(self._snapshots.read(now_ms=self._clock.expiry_ms(), offset_max=start_offset))
-        next_offset = max(next_offset, self.segments.bases[0])
+
+        def is_wanted() -> bool:
+            return changes == self.segments.changes and self._failure is None
+
+        async with self._replaying:
+            reading = ProducerStates.from_snapshot(snapshot, end_offset=offset, now_ms=self._clock.expiry_ms())
+            producers = await in_slices(reading)
+            if not is_wanted() or not self.lacks_archived_producers:
+                return False
+            if self.damage.ranges:
+                self.damage.replay_from(offset)  # The missing batches count after their repair.
+                await self.save_damage()
+            if not is_wanted() or not await self._replay(producers, offset, start_offset=offset):
+                return False
+            # The snapshot is written last. After a crash before that, the repair begins again.
+            async with self._flushing:
+                return is_wanted() and await self._snapshots.pin(offset, snapshot, is_wanted)
+
+    async def _replay(self, producers: ProducerStates, next_offset: Offset, *, start_offset: Offset) -> bool:
+        """Add the batches from `next_offset` on, and replace what was derived from `start_offset` on."""
+        changes = self.segments.changes
         aborted: dict[Segment, AbortedIndex] = {}
         while changes == self.segments.changes and next_offset < self.log_end_offset:
             next_offset = await self._replay_chunk(producers, next_offset, aborted)

@@ -2,6 +2,10 @@
 
 `log_start_offset` is where the local records begin, and `earliest_offset` is what clients know as the start. The leader epochs reach
 back to `earliest_offset`. A producer snapshot at the first local segment stands in for the batches that are gone.
+
+If that snapshot is lost, the log may have forgotten producers and transactions. Until the broker
+has read them from the archive, the log makes no snapshots for others, keeps its segments, and
+takes no batches of unknown producers.
 """
 
 from __future__ import annotations
@@ -18,7 +22,10 @@ from raftlog.storage.cutting import LogCuts
 
 
 class TieredLog(LogCuts):
-    """Each method returns False or None if the log was changed or closed while it waited, and raises KafkaStorageError."""
+    """Each method returns False or None if the log was changed or closed while it waited, and raises KafkaStorageError.
+
+    So do those that need the producers while the log `lacks_archived_producers`.
+    """
 
     async def snapshot_at(self, offset: Offset) -> Buffer | None:
         """Return a snapshot of the producers as of a local offset."""

@@ -33,6 +33,7 @@ progress.py         tells a later restore where the partitions begin and end
 leaving.py          says at a stop whether the archive has all records
 status.py           describes how far one partition is in the archive
 remote_logs.py      serves fetches, searches by time and new followers
+lost_producers.py   reads the producers of archived records again after their snapshot was damaged
 remote_files.py     the objects of remote segments, checked and cached
 report.py           the state of the archive, for the doctor and the metrics
 unexpected.py       shows errors of background work that no code expects, and logs each once

@@ -57,6 +57,7 @@ class Tier:
         self.checked: object = None  # The state of the segments that was last compared with the store. See checks.py.
         self.next_check: tuple[object, int] | None = None  # A later state, and the monotonic time at which it is compared.
         self.counted: tuple[object, Stored, Stored] | None = None  # See status.py.
+        self.unusable_since_ms: int | None = None  # The time is monotonic. See lost_producers.py.
         self._gap: tuple[Offset, int] | None = None  # Where the archive has a gap, and the monotonic time from which that is a problem.
         self._basis: tuple[object, ...] = ()
 

@@ -32,6 +32,7 @@ from raftlog.broker.tiering.history import History
 from raftlog.broker.tiering.keeper import Keeper
 from raftlog.broker.tiering.leaving import Leaving
 from raftlog.broker.tiering.led import Mode
+from raftlog.broker.tiering.lost_producers import LostProducers
 from raftlog.broker.tiering.merges import Merges
 from raftlog.broker.tiering.metadata_topic import MetadataTopic
 from raftlog.broker.tiering.operator_requests import OperatorRequests
@@ -64,6 +65,7 @@ UPLOADING: Final = "uploading to the archive"
 TRIMMING: Final = "deleting local segments that are in the archive"
 REMOVING: Final = "deleting from the archive"
 MERGING: Final = "merging small segments in the archive"
+RESTORING: Final = "reading lost producers from the archive"
 CHECKING: Final = "checking the segments in the archive"
 
 
@@ -122,7 +124,9 @@ class Tiering:
         self._background, self._work = BackgroundTasks(), BackgroundTasks()
         freeing = Freeing(self.archive, replicas, self.copies, self.removals, metadata)
         self.requests = OperatorRequests(self.archive, self.recorder, freeing, metadata, self._background)
-        replicas.use_archive(ArchivedLogs(self.archive, self.files, self._tier_of))
+        archived_logs = ArchivedLogs(self.archive, self.files, self._tier_of)
+        self._lost_producers = LostProducers(self.archive, self.files, archived_logs)
+        replicas.use_archive(archived_logs)
 
     @property
     def tiers(self) -> Collection[Tier]:
@@ -258,6 +262,7 @@ class Tiering:
         if not self._is_hosted(partition):
             return
         for kind, is_due, work in (
+            (RESTORING, self._lost_producers.is_due(tier), self._lost_producers.restore),
             (UPLOADING, self.uploads.due_end(tier) is not None, self.uploads.upload_all),
             (TRIMMING, tier.may_trim(catalog, now_ms=clock.trusted_wall_ms()) or tier.is_blocked(catalog, clock), self._trim),
             (REMOVING, self.removals.needless(tier, catalog.of(tier.name)), self.removals.remove_needless),
@@ -276,7 +281,7 @@ class Tiering:
     def _forget_problems(self) -> None:
         """Forget the failures of work that is no longer tried again, as after a change of the leader."""
         problems = self.archive.problems
-        if own := {work for work in problems if work.startswith((UPLOADING, TRIMMING, REMOVING, MERGING, CHECKING))}:
+        if own := {work for work in problems if work.startswith((UPLOADING, TRIMMING, REMOVING, MERGING, CHECKING, RESTORING))}:
             for work in own - {work for tier in self._tiers.values() for kind in tier.retries for work in (kind, f"{kind} ({tier.name})")}:
                 del problems[work]
 
