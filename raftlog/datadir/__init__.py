@@ -5,6 +5,7 @@ aside.py       reads and discards set-aside records     restoring.py   writes th
 disks.py       finds lost disks, and accepts new ones   recovery.py    recovers a lost metadata quorum
 migration.py   examines a node for the other system     unpacking.py   unpacks batches up to a limit
 full_disk.py         deletes the oldest segments of a stopped node
+uploads.py           asks the store for the segments that the node has uploaded, for full_disk.py
 metadata_damage.py   checks the metadata log and the identity files for the doctor
 lost_topics.py       finds the topics that a damaged metadata log has lost, for recovery.py
 stored_catalog.py    reads which segments the archive has, for recovery.py and tiered_gaps.py

@@ -11,7 +11,6 @@ import heapq
 import os
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from itertools import takewhile
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -19,9 +18,12 @@ from raftlog.client.errors import InvalidArgument, file_error
 from raftlog.core.log.epochs import EpochCache
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.core.tiering.catalog import Catalog
+from raftlog.core.tiering.objects import key_of
 from raftlog.core.tiering.segments import RemoteName
 from raftlog.datadir.stored import PartitionFiles, Segment, partitions_in, read_metadata
 from raftlog.datadir.stored_catalog import stored_catalog
+from raftlog.datadir.uploads import Upload, unconfirmed_uploads
+from raftlog.environment import ObjectStore
 from raftlog.errors import WrongDirectory
 from raftlog.ids import BROKERS_TOPICS, METADATA_TOPIC, Offset, TopicPartition
 from raftlog.storage import checkpoints
@@ -56,16 +58,25 @@ class Deletion:
         return int(1000 * max(segment.modified_s for segment in self.segments))
 
 
+class Kept(NamedTuple):
+    """A tiered partition keeps its segments from `offset` on, because the store did not show one."""
+
+    name: TopicPartition
+    offset: Offset
+    reason: str
+
+
 class FreeingPlan(NamedTuple):
     """What will be deleted. `knows_configs` is False on a broker that stores no metadata log.
 
-    The records of `tiered_topics` stay in the archive.
+    The records of `tiered_topics` stay in the archive, whose store has just shown them.
     """
 
     deletions: list[Deletion]
     wanted_bytes: int
     knows_configs: bool
     tiered_topics: Collection[str] = ()
+    kept: Sequence[Kept] = ()
 
     @property
     def size_bytes(self) -> int:
@@ -78,6 +89,7 @@ class _Candidate(NamedTuple):
     log: PartitionFiles
     segment: Segment
     end_offset: Offset
+    uploads: tuple[Upload, ...] = ()  # The remote segments with its records, if it is tiered.
 
 
 def free_space(
@@ -87,6 +99,7 @@ def free_space(
     size_bytes: int | None = None,
     metadata_directories: Sequence[Path] = (),
     default_policy: str = "delete",
+    open_store: Callable[[], ObjectStore],
     execute: bool,
     on_plan: Callable[[FreeingPlan], object],
 ) -> FreeingPlan:
@@ -94,6 +107,7 @@ def free_space(
 
     `on_plan` is called before anything changes. `metadata_directories` are further places where the
     node may have its metadata log. `default_policy` is its `log.cleanup.policy`.
+    `open_store` returns the store of its archive, or raises ConfigError.
     Raises ClientError, StorageError.
     """
     if not (directory / checkpoints.META_PROPERTIES).is_file():
@@ -107,7 +121,7 @@ def free_space(
         image = max(images, key=lambda image: image.offset)
         _require_expendable(directory, topics, image, default_policy)
         catalog = stored_catalog(OsFiles(), list(map(str, (directory, *metadata_directories))))
-        plan = _plan(directory, topics, image, catalog, size_bytes)
+        plan = _plan(directory, topics, image, catalog, size_bytes, open_store)
         on_plan(plan)
         if execute and plan.deletions:
             _carry_out(directory, plan)
@@ -118,7 +132,14 @@ def free_space(
         unlock()
 
 
-def _plan(directory: Path, topics: Collection[str], image: MetadataImage, catalog: Catalog, size_bytes: int | None) -> FreeingPlan:
+def _plan(
+    directory: Path,
+    topics: Collection[str],
+    image: MetadataImage,
+    catalog: Catalog,
+    size_bytes: int | None,
+    open_store: Callable[[], ObjectStore],
+) -> FreeingPlan:
     logs = [log for log in partitions_in(directory) if log.topic in topics and not log.is_stray]
     for topic in topics:
         if all(log.topic != topic for log in logs):
@@ -134,19 +155,53 @@ def _plan(directory: Path, topics: Collection[str], image: MetadataImage, catalo
             candidates.append(_uploaded(log, list(committed), catalog))
         else:
             candidates.append(committed)
-    deletions: dict[str, Deletion] = {}
+    # Nothing takes the place of a segment that is kept. Otherwise a store that fails after the
+    # preview would cost other topics more records than the preview has shown.
+    confirmed, kept = _confirm(_oldest(candidates, wanted_bytes), open_store)
+    knows_configs = all(topic in image.topics for topic in topics)
+    return FreeingPlan(_deletions_of(confirmed), wanted_bytes, knows_configs, tiered, kept)
+
+
+def _oldest(by_log: Sequence[Iterator[_Candidate]], wanted_bytes: int) -> list[_Candidate]:
+    chosen = []
     chosen_bytes = 0
-    for log, segment, end_offset in heapq.merge(*candidates, key=lambda each: each.segment.modified_s):
+    for candidate in heapq.merge(*by_log, key=lambda each: each.segment.modified_s):
+        chosen.append(candidate)
+        chosen_bytes += candidate.segment.size_bytes
+        if chosen_bytes >= wanted_bytes:
+            break
+    return chosen
+
+
+def _confirm(
+    chosen: Sequence[_Candidate],
+    open_store: Callable[[], ObjectStore],
+) -> tuple[list[_Candidate], list[Kept]]:
+    """Return the candidates of each log up to the first one that the store does not show."""
+    uploads = dict.fromkeys(upload for candidate in chosen for upload in candidate.uploads)
+    reasons = unconfirmed_uploads(list(uploads), open_store)
+    confirmed = []
+    kept: dict[TopicPartition, Kept] = {}
+    for candidate in chosen:
+        name = _name_of(candidate.log)
+        if name in kept:
+            continue
+        reason = next((reasons[each] for each in candidate.uploads if each in reasons), None)
+        if reason is None:
+            confirmed.append(candidate)
+        else:
+            kept[name] = Kept(name, _base_of(candidate.segment), reason)
+    return confirmed, sorted(kept.values())
+
+
+def _deletions_of(candidates: Sequence[_Candidate]) -> list[Deletion]:
+    deletions: dict[str, Deletion] = {}
+    for log, segment, end_offset, _ in candidates:
         first = Deletion(_name_of(log), log.path, _base_of(segment), end_offset)
         deletion = deletions.setdefault(log.path, first)
         deletion.segments.append(segment)
         deletion.end_offset = end_offset
-        chosen_bytes += segment.size_bytes
-        if chosen_bytes >= wanted_bytes:
-            break
-    ordered = sorted(deletions.values(), key=lambda deletion: deletion.name)
-    knows_configs = all(topic in image.topics for topic in topics)
-    return FreeingPlan(ordered, wanted_bytes, knows_configs, tiered)
+    return sorted(deletions.values(), key=lambda deletion: deletion.name)
 
 
 def _is_tiered(topic: str, image: MetadataImage, catalog: Catalog) -> bool:
@@ -157,7 +212,7 @@ def _is_tiered(topic: str, image: MetadataImage, catalog: Catalog) -> bool:
 
 
 def _uploaded(log: PartitionFiles, candidates: list[_Candidate], catalog: Catalog) -> Iterator[_Candidate]:
-    """Yield the first candidates that the archive has. Any other would leave a gap in the topic."""
+    """Yield the first candidates that were uploaded. Any other would leave a gap in the topic."""
     if not candidates:
         return
     files = OsFiles()
@@ -166,10 +221,16 @@ def _uploaded(log: PartitionFiles, candidates: list[_Candidate], catalog: Catalo
     epochs = checkpoints.read(files, f"{log.path}/{checkpoints.LEADER_EPOCHS}", EpochCache.from_text)
     remote = catalog.of(RemoteName(log.topic, topic_id, _name_of(log).partition))
     log_start = _read_offsets(Path(log.path).parent, checkpoints.LOG_STARTS).get(_name_of(log), 0)
-    start_offset = max(log_start, _base_of(candidates[0].segment))
-    parts = remote.parts_from(start_offset, epochs, end_offset=remote.end_offset_max, is_whole=True)
-    uploaded_end = max((part.end_offset for part in parts), default=start_offset)
-    yield from takewhile(lambda candidate: candidate.end_offset <= uploaded_end, candidates)
+    for candidate in candidates:
+        uploads = []
+        offset = max(log_start, _base_of(candidate.segment))
+        while offset < candidate.end_offset:
+            part = remote.part_at(offset, epochs, end_offset=remote.end_offset_max, is_whole=True)
+            if part is None:
+                return
+            uploads.append(Upload(key_of(remote.name, part.segment), part.segment.size_bytes))
+            offset = part.end_offset
+        yield candidate._replace(uploads=tuple(uploads))
 
 
 def _require_expendable(directory: Path, topics: Collection[str], image: MetadataImage, default_policy: str) -> None:

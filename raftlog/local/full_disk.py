@@ -2,11 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+import os
+from collections.abc import Callable, Collection, Mapping
+from functools import partial
 from pathlib import Path
 
+from raftlog.config.variables import settings_in, variable_of
 from raftlog.datadir.full_disk import FreeingPlan, free_space
+from raftlog.environment import ObjectStore
+from raftlog.errors import ConfigError
+from raftlog.storage.stores.opening import open_store
 
+from .archive_options import URL, of_store, settings_of_store
 from .node_files import CONFIG_FILE, directories_of, read_properties
 
 
@@ -32,6 +39,17 @@ def free_disk(
         size_bytes=size_bytes,
         metadata_directories=others,
         default_policy=policy,
+        open_store=partial(_open_archive, settings),
         execute=execute,
         on_plan=on_plan,
     )
+
+
+def _open_archive(settings: Mapping[str, str]) -> ObjectStore:
+    """Variables override the file, as they do for the node. Raises ConfigError."""
+    pairs = of_store({**settings, **settings_in(os.environ)})
+    if not pairs.get(URL):
+        raise ConfigError(
+            f"no {CONFIG_FILE} beside the directory has its {URL}; set {variable_of(URL)}, and for a bucket the node's RAFTLOG_ARCHIVE_S3_… variables"
+        )
+    return open_store(settings_of_store(pairs))

@@ -15,6 +15,7 @@ tiered.py, extracts.py  a log whose first records are only in the archive; a ran
 archived_cluster.py     reads an archive's owner, states and deleted topics; takes it over
 archived_moments.py     lists, reads and gives up an archive's moments
 archived_copies.py      reads an archive's copies of partitions, and the brokers' progress
+archived_segments.py    checks that the store has the objects of a remote segment
 stores/                 the buckets and directories of the archive
 log_checks.py           checks what was read, and closes damaged segments to readers
 rebuilding.py, repairs.py   build derived files again; replace damaged segments

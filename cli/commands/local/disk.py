@@ -66,7 +66,7 @@ def free(
     """Delete the oldest records of topics from the full disk of a stopped node, so that it can start.
 
     This can't be undone. The other replicas delete the same records when this node leads their partition again. Compacted and
-    internal topics are refused. A tiered topic loses only segments that were uploaded, and keeps their records in the archive.
+    internal topics are refused. A tiered topic loses only segments that the command has just seen in the archive.
     """
     from raftlog.local.full_disk import free_disk
 
@@ -77,6 +77,11 @@ def free(
     if size_bytes is not None and size_bytes <= 0:
         raise InvalidArgument("--size must be more than 0")
     plan = free_disk(directory, topics, size_bytes=size_bytes, execute=execute, on_plan=lambda plan: _show(plan, as_json=session.as_json))
+    if plan.kept and not plan.deletions:
+        print_error(
+            "nothing can be deleted, because this disk may have the only copy: make the archive available, enlarge the disk, or name other topics"
+        )
+        return EXIT_FAILED
     if not plan.deletions:
         wanted = "committed and, if tiered, uploaded" if plan.tiered_topics else "committed"
         print_error(f"these topics have no segment in {directory} whose records are all known to be {wanted}: name other topics")
@@ -90,6 +95,7 @@ def free(
 
 
 def _show(plan: FreeingPlan, *, as_json: bool) -> None:
+    _show_kept(plan)
     if not plan.deletions:
         return
     if as_json:
@@ -105,8 +111,16 @@ def _show(plan: FreeingPlan, *, as_json: bool) -> None:
         print_warning(f"these topics can free only {size_text(plan.size_bytes)} of {size_text(plan.wanted_bytes)}")
     if plan.tiered_topics:
         print_warning(
-            f"these topics are tiered: {', '.join(plan.tiered_topics)}. Their records stay in the archive, "
-            "which may then have the only copy. Check it first with `raftlog restore URL --dry-run`"
+            f"these topics are tiered: {', '.join(plan.tiered_topics)}. Their records stay in the archive, which may then have the only copy"
         )
     if not plan.knows_configs:
         print_warning("this node does not store the configs of these topics: make sure that none of them is compacted or tiered")
+
+
+def _show_kept(plan: FreeingPlan) -> None:
+    """Print each reason once, because a store that is down affects all partitions."""
+    places: dict[str, list[str]] = {}
+    for kept in plan.kept:
+        places.setdefault(kept.reason, []).append(f"{kept.name} from offset {kept.offset}")
+    for reason, several in places.items():
+        print_warning(f"the segments of {', '.join(several)} are kept: {reason}")

@@ -10,11 +10,11 @@ from typing import Final
 from raftlog.broker.tiering.archive import Archive
 from raftlog.broker.tiering.tier import Tier
 from raftlog.core.metadata.entities import EMPTY
-from raftlog.core.tiering.objects import INDEXES, LOG, MANIFEST, Manifest, key_of, topic_folder
+from raftlog.core.tiering.objects import INDEXES, LOG, MANIFEST, key_of, topic_folder
 from raftlog.core.tiering.owners import PREVIEW, RUN_TAKE
 from raftlog.core.tiering.segments import RemoteName, RemotePartition, RemoteSegment, SegmentState
 from raftlog.errors import ObjectDamaged, ObjectMissing, StoreError
-from raftlog.storage.stores.limits import MANIFEST_BYTES_MAX, get_limited
+from raftlog.storage.archived_segments import require_objects
 
 CHECK_INTERVALS: Final = 12  # An hour by default. The claim is refused if the store goes back that far.
 SEGMENTS_AT_ONCE: Final = 16
@@ -50,13 +50,10 @@ async def lacking(archive: Archive, name: RemoteName, segments: Sequence[RemoteS
 
 
 async def _is_whole(archive: Archive, key: str, log_bytes: int, sizes: Mapping[str, int]) -> bool:
-    store = archive.store
     for _ in range(READS_MAX):
-        with suppress(ObjectMissing, ObjectDamaged, ValueError):
-            manifest = Manifest.parse(await get_limited(store, key + MANIFEST, MANIFEST_BYTES_MAX))
-            expected = ((key + LOG, log_bytes), (key + INDEXES, manifest.indexes_bytes))
-            if all([sizes.get(each) == size_bytes or await store.size(each) == size_bytes for each, size_bytes in expected]):
-                return True
+        with suppress(ObjectMissing, ObjectDamaged):
+            await require_objects(archive.store, key, log_bytes=log_bytes, listed_sizes=sizes)
+            return True
         await archive.claim.require_archive()
     return False
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import shlex
 from collections.abc import Iterator
@@ -12,11 +13,13 @@ import pytest
 from raftlog.admin.queries.records import PartitionClient
 from raftlog.client.brokers import Brokers
 from raftlog.client.session import Session
-from raftlog.datadir import full_disk
+from raftlog.datadir import full_disk, uploads
 from raftlog.doctor import diagnosis
 from raftlog.doctor import directory as doctor_directory
 from raftlog.ids import TopicPartition
+from raftlog.local.node_files import write_properties
 from raftlog.protocol.batches import Compression, Record
+from raftlog.storage.stores.directory import DirectoryStore
 from raftlog.testing import Cluster
 from tests.in_process import run_here
 from tests.json_fields import check_fields
@@ -100,7 +103,10 @@ def test_an_interrupted_run_leaves_a_log_that_opens(cluster: Cluster, monkeypatc
     assert offsets(cluster) == [2, 3, 4]
 
 
-def test_a_tiered_topic_loses_only_what_the_archive_has(tmp_path: Path) -> None:
+def test_a_tiered_topic_loses_only_what_the_archive_has(
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     archive = tmp_path / "archive"
     archive.mkdir()
     settings = {"archive.url": str(archive), "archive.interval.ms": 2000}
@@ -115,12 +121,71 @@ def test_a_tiered_topic_loses_only_what_the_archive_has(tmp_path: Path) -> None:
         (tmp_path / "unmounted").rename(archive)
 
         command = ("disk", "free", str(directory), "orders", "--size", "1GiB", "--execute")
-        assert json.loads(run_here(*command, "--json")[0])["end_offset"] == 2
-        assert "uploaded" in run_here(*command, status=1)[1]
+        with monkeypatch.context() as patch:
+            patch.setenv("RAFTLOG_ARCHIVE_URL", str(archive))
+            assert json.loads(run_here(*command, "--json")[0])["end_offset"] == 2
+            assert "uploaded" in run_here(*command, status=1)[1]
         cluster.restart(1)
         arguments = ("consume", "orders", "--json", "-b", cluster.bootstrap_servers)
         records = map(json.loads, run_here(*arguments)[0].splitlines())
         assert [record["offset"] for record in records] == [0, 1, 2, 3]
+
+
+def test_a_tiered_topic_keeps_what_the_store_does_not_show(
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    archive = tmp_path / "archive"
+    archive.mkdir()
+    settings = {"archive.url": str(archive), "archive.interval.ms": 2000}
+    with Cluster(1, directory=str(tmp_path / "nodes"), settings=settings) as cluster:
+        cluster.create_topic("orders", config=CONFIG | {"remote.storage.enable": "true"})
+        directory = log_directory(cluster, 1)
+        for _ in range(3):
+            write(cluster, 1)
+            run_here("cluster", "archive", "-b", cluster.bootstrap_servers)
+        cluster.stop(1)
+        before = sizes(directory)
+        command = ("disk", "free", str(directory), "orders", "--size", "1GiB", "--execute")
+
+        def refusal() -> str:
+            error = run_here(*command, status=1)[1]
+            assert "orders-0 from offset 0 are kept" in error
+            assert sizes(directory) == before
+            return error
+
+        config = directory.parent / "server.properties"
+        config.unlink(missing_ok=True)
+        assert "set RAFTLOG_ARCHIVE_URL" in refusal()
+        write_properties(config, {"log.dirs": str(directory), "archive.url": str(archive)}, heading="")
+
+        unmounted = archive.rename(tmp_path / "unmounted")
+        assert "does not exist" in refusal()
+        archive.mkdir()
+        assert "is missing" in refusal()
+        archive.rmdir()
+        unmounted.rename(archive)
+
+        with monkeypatch.context() as patch:
+            patch.setattr(uploads, "ANSWER_TIMEOUT_S", 0.01)
+            patch.setattr(DirectoryStore, "get", lambda *_, **__: asyncio.Event().wait())
+            assert "has not answered" in refusal()
+
+        for path in archive.glob(f"orders-*/0/{0:020}-*"):
+            content = path.read_bytes()
+            path.write_bytes(content[:-1])
+            assert path.name in refusal()
+            path.write_bytes(content)
+
+        (second,) = archive.glob(f"orders-*/0/{1:020}-*.log")
+        second.unlink()
+        output, error = run_here(*command, "--json")
+        assert json.loads(output)["end_offset"] == 1
+        assert "orders-0 from offset 1 are kept" in error
+        cluster.restart(1)
+        arguments = ("consume", "orders", "--json", "-b", cluster.bootstrap_servers)
+        records = map(json.loads, run_here(*arguments)[0].splitlines())
+        assert [record["offset"] for record in records] == [0, 1, 2]
 
 
 def test_what_is_refused(cluster: Cluster) -> None:
