@@ -11,6 +11,7 @@ rows.py       what a list keeps of its records        fields.py    the fields of
 queries.py    runs SQL in processes, within limits    query_process.py   the process of one query
 node_metrics.py   what only the metrics of nodes tell     differences.py     two versions of a schema, compared
 proxied.py    the console below a path, behind a proxy     archive.py   the age of the backup, and where tiered records lie
+damage.py     which topics are damaged, and which records a page has left out
 pages/        one module for each page, with its template beside it
 layout/       what all pages share                    static/      styles and scripts, served as they are
 

@@ -15,6 +15,7 @@ from starlette.requests import Request
 from starlette.responses import HTMLResponse, RedirectResponse, Response
 
 from raftlog.client.errors import ClientError, InvalidArgument, Refused, Unreachable
+from raftlog.records.unpacking import DamagedBatch
 from raftlog.text.display import counted, duration_text, iso_time, printable, size_text
 
 from .cluster import Busy, Cluster
@@ -163,6 +164,8 @@ def status_of(error: ClientError) -> int:
     """The HTTP status for an error of the cluster or of the user."""
     if isinstance(error, (Unreachable, Busy)):
         return 503
+    if isinstance(error, DamagedBatch):
+        return 502
     if isinstance(error, Refused) and error.code in AUTHORIZATION_FAILED:
         return 403
     return 404 if str(error).startswith("no such") else 400

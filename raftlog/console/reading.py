@@ -15,7 +15,7 @@ from raftlog.admin.queries.offsets import OFFSET_MAX
 from raftlog.client.brokers import Brokers
 from raftlog.client.session import Session
 from raftlog.ids import TopicPartition
-from raftlog.records.fetching import read_windows
+from raftlog.records.fetching import Skipped, read_windows
 from raftlog.records.ranges import Bounds
 from raftlog.records.text import Consumed
 from raftlog.records.windows import STEP_GROWTH, Unread
@@ -76,11 +76,13 @@ def read_page(
     decode: Callable[[Consumed], Consumed] | None = None,
     shorten: Callable[[Consumed], Consumed] | None = None,
     is_committed: bool = False,
+    on_skipped: Callable[[Skipped], object] | None = None,
     seconds: float,
 ) -> Found:
     """Read the first `count` wanted records between these offsets. Stops after some seconds with what was found. Raises ClientError.
 
     `decode` converts a record before it is looked at, and `shorten` before it is kept, because large records would fill the memory.
+    With `on_skipped`, damaged records are reported to it and left out.
     """
     deadline_s = time.monotonic() + seconds
     step = max(STEP_MIN, 2 * count // max(len(bounds), 1)) if is_wanted is None else STEP_OF_SEARCH
@@ -107,7 +109,7 @@ def read_page(
             waiting = {key: lane for key, lane in lanes.items() if lane.is_waiting}
             started_s = time.monotonic()
             if waiting and (started_s < deadline_s or (step_max < STEP_MAX and not searched)):
-                read = read_step(brokers, waiting, step, kept, is_committed=is_committed)
+                read = read_step(brokers, waiting, step, kept, is_committed=is_committed, on_skipped=on_skipped)
                 if read is None:
                     step = step_max = max(1, step // STEP_GROWTH**2)
                 else:
@@ -123,12 +125,19 @@ def read_page(
 
 
 def read_step(
-    brokers: Brokers, lanes: Mapping[TopicPartition, Lane], step: int, kept: Callable[[Consumed], Consumed | None], *, is_committed: bool
+    brokers: Brokers,
+    lanes: Mapping[TopicPartition, Lane],
+    step: int,
+    kept: Callable[[Consumed], Consumed | None],
+    *,
+    is_committed: bool,
+    on_skipped: Callable[[Skipped], object] | None,
 ) -> int | None:
     """Read the next offsets of some lanes. Return the number of records, or None if they are too large and nothing has changed."""
     before = {key: (lane.start, lane.end) for key, lane in lanes.items()}
     count = size_bytes = 0
-    for record in read_windows(brokers, {key: lane.next_window(step) for key, lane in lanes.items()}, is_committed=is_committed):
+    windows = {key: lane.next_window(step) for key, lane in lanes.items()}
+    for record in read_windows(brokers, windows, is_committed=is_committed, on_skipped=on_skipped):
         count += 1
         size_bytes += size_of(record)
         if size_bytes > STEP_BYTES_MAX and step > 1:

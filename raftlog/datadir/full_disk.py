@@ -20,7 +20,7 @@ from raftlog.core.metadata.image import MetadataImage
 from raftlog.core.tiering.catalog import Catalog
 from raftlog.core.tiering.objects import key_of
 from raftlog.core.tiering.segments import RemoteName
-from raftlog.datadir.stored import PartitionFiles, Segment, partitions_in, read_metadata
+from raftlog.datadir.stored import PartitionFiles, Segment, begins_inside, partitions_in, read_metadata
 from raftlog.datadir.stored_catalog import stored_catalog
 from raftlog.datadir.uploads import Upload, unconfirmed_uploads
 from raftlog.environment import ObjectStore
@@ -259,6 +259,8 @@ def _candidates(log: PartitionFiles, image: MetadataImage, high_watermark: Offse
     state = image.partition(_name_of(log))
     is_only_replica = state is not None and len(state.replicas) == 1
     for segment, following in zip(log.segments, (*log.segments[1:], None), strict=True):
+        if following is not None and begins_inside(following, segment):
+            return  # The name of a stray file does not say where this segment ends.
         end_offset = _end_of(segment) if following is None else _base_of(following)
         if end_offset is None or (end_offset > high_watermark and not is_only_replica):
             return

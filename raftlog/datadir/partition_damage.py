@@ -15,7 +15,7 @@ from typing import Final, NamedTuple, TypeVar
 
 from raftlog.core.log.epochs import EpochCache
 from raftlog.core.log.producers import ProducerStates
-from raftlog.datadir.stored import PartitionFiles, Segment
+from raftlog.datadir.stored import PartitionFiles, Segment, begins_inside
 from raftlog.ids import NO_UUID, Offset, TopicId, TopicPartition
 from raftlog.slices import at_once
 from raftlog.storage import checked_json, checkpoints
@@ -95,7 +95,6 @@ class LogCheck:
 
     def __init__(self, directory: DirectoryCheck, files: PartitionFiles, *, may_be_compacted: bool) -> None:
         self.name = TopicPartition(files.topic, int(files.name.rpartition("-")[2]))
-        self.segments = [segment for segment in files.segments if Path(segment.path).stem.isdecimal()]
         self._directory = directory
         self._path = Path(files.path)
         # Another check reports a damaged partition.metadata.
@@ -104,11 +103,27 @@ class LogCheck:
         self._log_start = directory.offset_in(checkpoints.LOG_STARTS, self.name, topic_id) or 0
         was_compacted = directory.offset_in(checkpoints.CLEANED_OFFSETS, self.name, topic_id) is not None
         self._may_be_compacted = may_be_compacted or was_compacted
+        named = [segment for segment in files.segments if Path(segment.path).stem.isdecimal()]
+        self.strays = self._strays_among(named)
+        self.segments = [segment for segment in named if segment not in self.strays]
 
         epochs = directory.parse(self._path / checkpoints.LEADER_EPOCHS, lambda content: EpochCache.from_text(content.decode()))
         self._epochs = EpochCache() if epochs is None else epochs
         stored = directory.parse(self._path / DAMAGE_FILE, lambda content: checked_json.decode(content, StoredDamage))
         self.known_damage: tuple[DamagedRange, ...] = () if stored is None else stored.ranges
+
+    def _strays_among(self, segments: list[Segment]) -> list[Segment]:
+        """Return the empty segments that begin inside an earlier one. A start removes them."""
+        strays = []
+        previous: Segment | None = None
+        for segment in segments:
+            # An empty segment at the known end of the log is right, whatever a batch claims.
+            is_at_end = segment is segments[-1] and _base_of(segment) == self._recovery_point
+            if segment.size_bytes:
+                previous = segment
+            elif previous is not None and not is_at_end and begins_inside(segment, previous):
+                strays.append(segment)
+        return strays
 
     async def check_segment(self, place: int, pace: Pace) -> DamagedSegment | None:
         """Read the segment at this place in `segments`, with its other files."""
@@ -215,7 +230,9 @@ class LogCheck:
         if place == len(self.segments) - 1:
             return state.st_size < segment.size_bytes
         name = os.path.basename(segment.path)
-        next_name = min((other for other in names if other.endswith(LOG_SUFFIX) and other > name), default=None)
+        strays = {os.path.basename(stray.path) for stray in self.strays}
+        later = (other for other in names if other.endswith(LOG_SUFFIX) and other > name)
+        next_name = min((other for other in later if other not in strays), default=None)
         is_same_file = (state.st_size, state.st_mtime) == (segment.size_bytes, segment.modified_s)
         return not is_same_file or next_name != os.path.basename(self.segments[place + 1].path)
 

@@ -196,6 +196,27 @@ def is_damaged(segment: Segment) -> bool:
         return False
 
 
+def begins_inside(segment: Segment, previous: Segment) -> bool:
+    """True if a segment is empty, and the previous one reaches beyond its base offset.
+
+    Only the end of the previous one is read. Raises OSError.
+    """
+    if segment.size_bytes:
+        return False
+    base_offset = int(Path(segment.path).stem)
+    path = Path(native_path(previous.path))
+    try:
+        start = _indexed_position(path.with_suffix(INDEX_SUFFIX), previous.size_bytes)
+        batches = _batches(path, Scan(start, previous.size_bytes, crc=False))
+        return any(header.end_offset > base_offset for _, header, _ in batches)
+    except (FileNotFoundError, PermissionError):  # The doctor reports files of another user.
+        return False
+    except OSError as error:
+        if error.errno != errno.EIO:  # The check of the previous segment reports a read error.
+            raise
+        return False
+
+
 def _indexed_position(index: Path, size_bytes: int) -> int:
     """The last position in an offset index that is in the segment. The file may have millions of zeros after its entries."""
     try:

@@ -31,6 +31,7 @@ REBUILT: Final = "No record is lost. raftlog builds such a file again when it st
 REPAIRED: Final = "The running node copies these records from another replica, if one has them. Keep the files."
 NOT_REPAIRED: Final = "The partition has no other replica. Unless the archive has these records, readers stop there. Keep the files."
 CORRECTED: Final = "No record is lost: the running node corrects the segment from its own bytes."
+STRAY: Final = "No record is lost. The next start removes the file."
 
 
 @dataclass
@@ -131,6 +132,10 @@ def _damages_of(log: LogCheck, files: PartitionFiles, segments: Sequence[Damaged
         offsets = listed(offsets_text(found.start_offset, found.end_offset) for found in log.known_damage)
         text = f"offsets {offsets} of {files.path} wait for a repair: {log.known_damage[0].reason}"
         yield Damage(text, meaning, path=files.path, is_problem=is_only_replica, others=(give_up,))
+
+    for stray in log.strays:
+        text = f"{stray.path} is a stray file: it is empty, and begins inside an earlier segment"
+        yield Damage(text, STRAY, path=stray.path, is_problem=False)
 
     scrub = Fix(shell_command("raftlog", "cluster", "scrub", names=[log.name.topic]), "when the node runs: repairs it now")
     for segment in segments:

@@ -24,7 +24,7 @@ from .fetching import ANSWER_BYTES_MAX
 from .leaders import DOUBT_S, PASSING_CODES, SLOW_S, Leader, Leaders
 from .links import Address, Links, Request
 from .stalls import Stalls
-from .unpacking import Batches, unreadable
+from .unpacking import Batches, scrub_advice, unreadable
 
 ANSWERS_BYTES_MAX: Final = 64 * 1024 * 1024  # The limit for the responses of all brokers together.
 UNREADABLE_S: Final = 3.0  # After a failed disk, another broker takes over within this time.
@@ -230,7 +230,8 @@ class Fetcher:
             return
         if any(item.records for topic in answer.responses for item in topic.partitions):
             raise unreadable(key, position.offset, "its length is damaged, or it is cut off", str(leader))
-        self._note_failure(key, f"{key}: {leader} sends no records for offset {position.offset}, although the partition goes on")
+        problem = f"{key}: {leader} sends no records for offset {position.offset}"
+        self._note_failure(key, f"{problem}, although the partition goes on. {scrub_advice(key)}")
 
     def _note_failure(self, key: TopicPartition, problem: str) -> None:
         now_s = time.monotonic()

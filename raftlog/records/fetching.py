@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Generator, Iterator, Mapping, Sequence
-from typing import Final
+from bisect import bisect_left
+from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
+from typing import Final, NamedTuple
 
 from raftlog.admin.queries.offsets import bounds_of
 from raftlog.admin.queries.partitions import grouped
@@ -19,12 +20,20 @@ from raftlog.ids import TopicPartition
 from raftlog.text.shell import shell_command
 
 from .text import Consumed
-from .unpacking import Batches, unreadable
+from .unpacking import Batches, DamagedBatch, unreadable
 
 PARTITION_BYTES_MAX: Final = 1024 * 1024
 ANSWER_BYTES_MAX: Final = 8 * 1024 * 1024
 UNPACKED_BYTES_MAX: Final = 48 * 1024 * 1024  # Per compressed batch.
 SILENCE_S_MAX: Final = 5.0
+
+
+class Skipped(NamedTuple):
+    """Offsets that were left out because of damage. `problem` describes the first of them."""
+
+    key: TopicPartition
+    offsets: range
+    problem: str
 
 
 def fetch(
@@ -66,8 +75,17 @@ def fetch(
     return brokers.ask_leaders(offsets, ask, leaders=leaders, retry_s=retry_s)
 
 
-def read_windows(brokers: Brokers, windows: Mapping[TopicPartition, tuple[int, int]], *, is_committed: bool = False) -> Iterator[Consumed]:
-    """The records between these offsets, in the order of each partition. Raises ClientError."""
+def read_windows(
+    brokers: Brokers,
+    windows: Mapping[TopicPartition, tuple[int, int]],
+    *,
+    is_committed: bool = False,
+    on_skipped: Callable[[Skipped], object] | None = None,
+) -> Iterator[Consumed]:
+    """Yield the records between these offsets, in the order of each partition.
+
+    Raises ClientError. Damage raises DamagedBatch, unless `on_skipped` is there to learn of it.
+    """
     offsets = {key: start for key, (start, _) in windows.items()}
     leaders = brokers.leaders({key.topic for key in windows})
     answered_s = time.monotonic()
@@ -77,12 +95,19 @@ def read_windows(brokers: Brokers, windows: Mapping[TopicPartition, tuple[int, i
             brokers, before, size_bytes=PARTITION_BYTES_MAX, retry_s=SILENCE_S_MAX, leaders=leaders, is_committed=is_committed
         ).items():
             end = windows[key][1]
-            if isinstance(data, ClientError):
-                _raise_unless_out_of_range(key, data)
-                start, _ = bounds_of(brokers, [key], is_committed=False)[key]
-                offsets[key] = start if start > offsets[key] else end
-            else:
-                offsets[key] = yield from _records_in(data, end)
+            try:
+                if isinstance(data, ClientError):
+                    _raise_unless_out_of_range(key, offsets[key], data)
+                    start, _ = bounds_of(brokers, [key], is_committed=False)[key]
+                    offsets[key] = start if start > offsets[key] else end
+                else:
+                    offsets[key] = yield from _records_in(data, end)
+            except DamagedBatch as error:
+                if on_skipped is None:
+                    raise
+                damaged = data.offset if isinstance(data, Batches) else offsets[key]
+                offsets[key] = _next_readable(brokers, key, range(damaged + 1, end), leaders)
+                on_skipped(Skipped(key, range(damaged, offsets[key]), str(error)))
             if offsets[key] >= end:
                 del offsets[key]
         if offsets != before:
@@ -93,8 +118,32 @@ def read_windows(brokers: Brokers, windows: Mapping[TopicPartition, tuple[int, i
             time.sleep(RETRY_PAUSE_S)
 
 
-def _raise_unless_out_of_range(key: TopicPartition, problem: ClientError) -> None:
+def _next_readable(brokers: Brokers, key: TopicPartition, offsets: range, leaders: Leaders) -> int:
+    """Return an offset at which damage ends, or the end of `offsets`. Raises ClientError.
+
+    A damaged header does not say where its batch ends, so this is a binary search. It may also pass
+    intact records between two damaged batches.
+    """
+
+    def is_readable(offset: int) -> bool:
+        found = fetch(brokers, {key: offset}, size_bytes=1, retry_s=SILENCE_S_MAX, leaders=leaders)
+        data = found[key]
+        try:
+            if isinstance(data, ClientError):
+                _raise_unless_out_of_range(key, offset, data)
+            else:
+                list(_records_in(data, offset + 1))
+        except DamagedBatch:
+            return False
+        return True
+
+    return offsets.start + bisect_left(offsets, True, key=is_readable)
+
+
+def _raise_unless_out_of_range(key: TopicPartition, offset: int, problem: ClientError) -> None:
     """An offset is out of range if the partition has no more records, or if its oldest ones were just deleted."""
+    if isinstance(problem, Refused) and problem.code == Code.CORRUPT_MESSAGE:
+        raise DamagedBatch(f"{key}: the leader can't read offset {offset} (see `raftlog doctor`)")
     if is_retriable(problem):
         raise Unreachable(f"no answer from the leader of {key} for {SILENCE_S_MAX:.0f} s: {problem}")
     if not isinstance(problem, Refused):

@@ -22,6 +22,7 @@ from raftlog.protocol.batches import (
     verify,
 )
 from raftlog.protocol.compression import decompress_bounded
+from raftlog.text.shell import shell_command
 
 from .batch_order import Order, check_order
 from .old_formats import message_size_at, old_records
@@ -32,10 +33,21 @@ HEADERS_MAX: Final = 100_000  # The limit for one record, as in librdkafka. An e
 SMALL: Final = tuple((byte >> 1) ^ -(byte & 1) for byte in range(0x80))  # The values of the varints of one byte.
 
 
-def unreadable(key: TopicPartition, offset: int, reason: object, broker: str) -> ClientError:
+class DamagedBatch(ClientError):
+    """A batch can't be read, and another try will not change that."""
+
+
+def scrub_advice(key: TopicPartition) -> str:
+    """Return the next step at damage. The broker sends batches unchecked, so it may not know."""
+    command = shell_command("raftlog", "cluster", "scrub", names=[key.topic])
+    return f"Run `{command}`: it checks the files, and repairs them from an intact copy"
+
+
+def unreadable(key: TopicPartition, offset: int, reason: object, broker: str) -> DamagedBatch:
     """`broker` names the broker that has sent the batch, or is empty."""
     source = f"; it came from {broker}" if broker else ""
-    return ClientError(f"{key}: the batch at offset {offset} can't be read: {reason}{source}")
+    problem = f"{key}: the batch at offset {offset} can't be read: {reason}{source}"
+    return DamagedBatch(f"{problem}. {scrub_advice(key)}")
 
 
 class Packed(NamedTuple):

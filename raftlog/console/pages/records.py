@@ -22,10 +22,12 @@ from raftlog.client.errors import InvalidArgument
 from raftlog.client.time_arguments import parse_timestamp
 from raftlog.ids import TopicPartition
 from raftlog.records.csv_output import CSV_HEADER, csv_record
+from raftlog.records.fetching import Skipped
 from raftlog.records.filters import compile_filter
 from raftlog.records.ranges import Bounds
 from raftlog.records.text import Consumed, json_line
 
+from ..damage import notes_on
 from ..decoding import decoder_of, marks_of
 from ..fields import FIELDS_MAX, SHOWN_AT_FIRST, csv_fields, csv_header, numeric, offered
 from ..odd import odd_records
@@ -135,7 +137,16 @@ async def records(request: Request) -> Response:
     query, cluster = parse_query(request), cluster_of(request)
     partitions, bounds = await cluster.ask(bounds_for, query)
     rows = Rows(await decoder_of(request, query.topic), query.columns)
-    found = await read(request, query, bounds, count=RECORDS_PER_PAGE, seconds=SEARCH_S, rows=rows)
+    skipped: list[Skipped] = []
+    found = await read(
+        request,
+        query,
+        bounds,
+        count=RECORDS_PER_PAGE,
+        seconds=SEARCH_S,
+        rows=rows,
+        on_skipped=skipped.append,
+    )
     table = await cluster.run(lambda _session: table_of(request, query, found, rows))
     return await render_aside(
         request,
@@ -145,6 +156,7 @@ async def records(request: Request) -> Response:
         given=request.query_params,
         partitions=partitions,
         found=found,
+        damage=notes_on(skipped),
         **table,
         marks=await marks_of(request, query.topic, [rows.format(record) for record in found.records if record.value is not None]),
         odd=odd_records(found.records),
@@ -182,6 +194,7 @@ async def read(
     count: int,
     seconds: float,
     rows: Rows | None = None,
+    on_skipped: Callable[[Skipped], object] | None = None,
 ) -> Found:
     """Read whole records, or shortened ones for `rows`. Raises ClientError."""
     return await cluster_of(request).run(
@@ -193,6 +206,7 @@ async def read(
         decode=await decoder_of(request, query.topic) if rows is None else rows.decode,
         shorten=None if rows is None else rows.shorten,
         is_committed=query.is_committed,
+        on_skipped=on_skipped,
         seconds=seconds,
     )
 

@@ -19,6 +19,7 @@ from raftlog.ids import NO_UUID, format_uuid
 from raftlog.records.ranges import Bounds
 
 from .. import archive
+from ..damage import damaged_counts
 from ..decoding import Mark, decoder_of, marks_of
 from ..fields import offered
 from ..page import cluster_of, if_possible, render
@@ -84,11 +85,13 @@ async def summary(request: Request) -> Response:
         if_possible(readers_of(cluster, name)),
         if_possible(cluster.known(("places", name), archive.places_of, name)),
     )
+    damaged = await damaged_counts(cluster)
     return render(
         request,
         "pages/topic_summary.html",
         topic={"topic": name},
         found=topic,
+        damaged=damaged.get(name, 0),
         records=sum(end - start for start, end in topic.bounds.values()) if len(topic.bounds) == topic.partition_count else None,
         size_bytes=(sizes or {}).get(name),
         tiers=tiers_of(places or {}, topic.bounds),

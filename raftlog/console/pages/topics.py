@@ -18,6 +18,7 @@ from raftlog.client.brokers import Brokers
 
 from .. import archive
 from ..cluster import Cluster
+from ..damage import damaged_counts
 from ..lists import Column, listed
 from ..page import cluster_of, if_possible, render
 from ..rates import sizes_of
@@ -32,14 +33,15 @@ COLUMNS: Final = {
     "replicas": Column("Replicas", lambda row: row["replication_factor"], is_number=True),
     RECORDS: Column("Records", lambda row: row[RECORDS], is_number=True, help="The offsets from start to end, including those of removed records"),
     "size": Column("Size", lambda row: row["size_bytes"], is_number=True, help="The size of one replica of each partition, without the archive"),
-    "health": Column("Health", lambda row: (row["leaderless"], row["under_replicated"]), is_number=True),
+    "health": Column("Health", lambda row: (row["leaderless"], row["damaged"], row["under_replicated"]), is_number=True),
 }
 
 
 async def topics(request: Request) -> Response:
     cluster = cluster_of(request)
     sizes = await sizes_of_topics(cluster) or {}
-    rows = [vars(topic) | {"size_bytes": sizes.get(topic.name)} for topic in await rows_of(cluster)]
+    damaged = await damaged_counts(cluster)
+    rows = [vars(topic) | {"size_bytes": sizes.get(topic.name), "damaged": damaged.get(topic.name, 0)} for topic in await rows_of(cluster)]
     has_internal = "internal" in request.query_params
     shown = rows if has_internal else [row for row in rows if not row["name"].startswith("__")]
     is_sorted = request.query_params.get("sort", "").endswith(RECORDS)

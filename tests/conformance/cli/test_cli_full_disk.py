@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from raftlog import Admin
 from raftlog.admin.queries.records import PartitionClient
 from raftlog.client.brokers import Brokers
 from raftlog.client.session import Session
@@ -101,6 +102,18 @@ def test_an_interrupted_run_leaves_a_log_that_opens(cluster: Cluster, monkeypatc
         run_here("disk", "free", str(directory), "orders", "--size", "1GiB", "--execute", status=1)
     cluster.restart(1)
     assert offsets(cluster) == [2, 3, 4]
+
+
+def test_a_stray_segment_is_not_taken_for_the_end_of_another_one(cluster: Cluster) -> None:
+    cluster.create_topic("small", config=CONFIG)
+    with Admin(cluster.bootstrap_servers) as admin:
+        admin.produce("small", [b"a", b"b", b"c"])
+    directory = log_directory(cluster, 1)
+    cluster.stop(1)
+    (directory / f"small-0/{1:020}.log").touch()
+    before = sizes(directory)
+    run_here("disk", "free", str(directory), "small", "--size", "1", "--execute", status=1)
+    assert sizes(directory) == before
 
 
 def test_a_tiered_topic_loses_only_what_the_archive_has(

@@ -156,6 +156,33 @@ def test_readers_pass_lost_offsets_only_after_consent(site: Site) -> None:
     assert site.run("topics", "accept-loss", "orders")[0] == "no offsets are damaged\n"
 
 
+def test_readers_name_the_next_step_and_the_console_shows_the_other_records(site: Site) -> None:
+    site.fill(replicas=(1,))
+    site.damage(1, 4)
+    app = make_app(Session(site.cluster.bootstrap_servers, timeout_s=60))
+    with TestClient(app, base_url="http://localhost") as browser:
+
+        def check_pages(advice: str) -> None:
+            for start in ("newest", "oldest"):
+                page = browser.get(f"/topics/orders?from={start}")
+                assert page.status_code == 200
+                assert "Offsets 4 to 4 are left out" in page.text
+                assert advice in page.text
+                missing = [n for n in range(RECORD_COUNT) if f"&lt;{n:03}&gt;" not in page.text]
+                assert missing == [4]
+            assert browser.get("/topics/orders/export.jsonl").status_code == 502
+
+        advice = "`raftlog cluster scrub orders`"
+        assert advice in site.run("consume", "orders", status=1)[1]
+        check_pages(advice)
+
+        site.run("cluster", "scrub", "orders", status=1)
+        assert "`raftlog doctor`" in site.run("consume", "orders", status=1)[1]
+        check_pages("`raftlog doctor`")
+        for path in ("/topics", "/topics/orders/summary"):
+            eventually(lambda path=path: ">1 damaged<" in browser.get(path).text)
+
+
 def test_no_loss_is_accepted_while_a_replica_is_down(site: Site) -> None:
     site.fill()
     site.cluster.stop(2)

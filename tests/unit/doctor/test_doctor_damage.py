@@ -147,6 +147,34 @@ def test_the_recovery_point_of_a_former_topic_is_no_loss(node: Path) -> None:
         assert any("offsets 10 to 19" in text for text in texts(node)) == is_lost
 
 
+@pytest.mark.parametrize("is_stopped_cleanly", [True, False])
+@pytest.mark.parametrize("offset", [2, 7])
+def test_an_empty_segment_inside_another_one_is_no_loss(
+    node: Path,
+    offset: int,
+    is_stopped_cleanly: bool,
+) -> None:
+    if not is_stopped_cleanly:
+        (node / ".kafka_cleanshutdown").unlink()
+    stray = node / f"orders-0/{offset:020}.log"
+    stray.touch()
+    (finding,) = (each for each in diagnose_directory(node) if each.check == "files")
+    assert finding.text.startswith(f"{stray} is a stray file")
+    assert finding.level == Level.WARNING
+    assert not finding.fixes
+
+    change(node / CLOSED, flipped(80))
+    assert any(text.startswith("offsets 0 to 0 in") for text in texts(node))
+
+
+def test_an_emptied_segment_and_a_new_one_are_no_strays(node: Path) -> None:
+    (node / f"orders-0/{10:020}.log").touch()
+    assert texts(node) == []
+    change(node / ACTIVE, lambda _: b"")
+    (text,) = texts(node)
+    assert text.startswith("offsets 5 to 9 in")
+
+
 def test_an_unfinished_write_is_no_damage(node: Path) -> None:
     (node / ".kafka_cleanshutdown").unlink()
     change(node / ACTIVE, lambda content: content + batch_at(10)[:70])

@@ -13,7 +13,7 @@ from raftlog.codes import Code
 from raftlog.ids import TopicPartition
 from raftlog.protocol.batches import Compression, Record, decode_records, encode_batch
 from raftlog.records import fetching
-from raftlog.records.unpacking import Batches
+from raftlog.records.unpacking import Batches, DamagedBatch
 
 PARTITION = TopicPartition("t", 0)
 BROKERS: Any = SimpleNamespace(leaders=lambda _topics: {})
@@ -30,6 +30,36 @@ def test_a_batch_is_unpacked_only_if_it_is_wanted_and_small_enough(monkeypatch: 
     assert [record.value for record in fetching.read_windows(BROKERS, {PARTITION: (1, 4)})] == [b"b", b"c"]
     with pytest.raises(ClientError, match=r"t-0: the batch at offset 4 has more than .* raftlog consume .*--offset 4"):
         list(fetching.read_windows(BROKERS, {PARTITION: (0, 5)}))
+
+
+@pytest.mark.parametrize("is_known", [False, True])
+def test_damage_is_passed_only_on_request(is_known: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    damaged = range(2, 1002)
+    batches = {
+        range(2): batch(0, b"a", b"b"),
+        damaged: batch(2, *[b""] * len(damaged))[:-1] + b"!",
+        range(1002, 1003): batch(1002, b"c"),
+    }
+    asked = []
+
+    def fetch(_: Any, offsets: dict[TopicPartition, int], **__: Any) -> Any:
+        offset = offsets[PARTITION]
+        asked.append(offset)
+        if is_known and offset in damaged:
+            return {PARTITION: Refused(Code.CORRUPT_MESSAGE, "corrupt")}
+        later = [content for each, content in batches.items() if each.stop > offset]
+        return {PARTITION: Batches(PARTITION, later[0] if is_known else b"".join(later), offset)}
+
+    monkeypatch.setattr(fetching, "fetch", fetch)
+    windows = {PARTITION: (0, 1003)}
+    with pytest.raises(DamagedBatch, match="offset 2"):
+        list(fetching.read_windows(BROKERS, windows))
+
+    skipped: list[fetching.Skipped] = []
+    records = fetching.read_windows(BROKERS, windows, on_skipped=skipped.append)
+    assert [record.value for record in records] == [b"a", b"b", b"c"]
+    assert [each.offsets for each in skipped] == [damaged]
+    assert len(asked) < 20
 
 
 @pytest.mark.parametrize(("window", "values"), [((0, 3), [b"b", b"c"]), ((0, 1), []), ((3, 9), [])])

@@ -1,0 +1,57 @@
+"""Damaged records in the console: what the brokers know, and what a page has met."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+from raftlog.admin.queries.scrubs import scrub_reports
+from raftlog.client.brokers import Brokers
+from raftlog.ids import TopicPartition
+from raftlog.records.fetching import Skipped
+from raftlog.text.display import offsets_text
+
+from .cluster import Cluster
+
+FRESH_S: Final = 5.0
+
+
+async def damaged_counts(cluster: Cluster) -> Mapping[str, int]:
+    """Return by topic how many partitions have a replica with damage that is not repaired yet.
+
+    The result is empty if the brokers do not answer at once, or if the user may not ask them.
+    """
+    return await cluster.known_soon("damage", _count_damaged, fresh_s=FRESH_S) or {}
+
+
+def _count_damaged(brokers: Brokers) -> dict[str, int]:
+    partitions: dict[str, set[int]] = defaultdict(set)
+    for report in scrub_reports(brokers).values():
+        for found in report.damage:
+            partitions[found.topic].add(found.partition)
+    return {topic: len(numbers) for topic, numbers in partitions.items()}
+
+
+def notes_on(skipped: Sequence[Skipped]) -> list[str]:
+    """Return one line for each partition of which a page has left out records."""
+    by_partition: dict[TopicPartition, list[Skipped]] = defaultdict(list)
+    for each in sorted(skipped, key=lambda each: (each.key, each.offsets.start)):
+        by_partition[each.key].append(each)
+    notes = []
+    for several in by_partition.values():
+        offsets = ", ".join(offsets_text(each.start, each.stop) for each in _joined(several))
+        notes.append(f"Offsets {offsets} are left out. {several[0].problem}")
+    return notes
+
+
+def _joined(skipped: Sequence[Skipped]) -> list[range]:
+    """Join sorted ranges that touch. A page reads in steps, and each step reports its own part."""
+    ranges: list[range] = []
+    for each in skipped:
+        offsets = each.offsets
+        if ranges and offsets.start <= ranges[-1].stop:
+            before = ranges.pop()
+            offsets = range(before.start, max(before.stop, offsets.stop))
+        ranges.append(offsets)
+    return ranges
