@@ -7,8 +7,11 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from msgspec.structs import replace
+
 from raftlog.client.errors import ClientError, InvalidArgument, reason_of
 from raftlog.ids import new_kafka_id
+from raftlog.registry.embedded import PORT_DEFAULT as REGISTRY_PORT_DEFAULT
 from raftlog.system.sockets import bind_unshared
 from raftlog.text.addresses import PORT_MAX
 from raftlog.text.display import counted
@@ -19,6 +22,7 @@ from .base_port import PORTS_PER_NODE, base_port_of, move_ports, ports_of
 from .first_start import FirstStart
 from .growth import add_nodes
 from .last_start import LastStart, read_last_start, write_last_start
+from .lazy_console import PORT_DEFAULT as CONSOLE_PORT_DEFAULT
 from .machine_files import check_not_machine
 from .moved import correct_paths
 from .node_files import (
@@ -57,6 +61,8 @@ class ClusterFiles(NamedTuple):
     protection: Protection | None
     is_new: bool
     notes: tuple[str, ...] = ()  # About its archive.
+    console_port: int | None = None  # None: no console runs.
+    registry_port: int | None = None  # None: no schema registry runs.
 
 
 def prepare_cluster(options: UpOptions, *, warn: Callable[[str], object]) -> ClusterFiles:
@@ -88,14 +94,35 @@ def prepare_cluster(options: UpOptions, *, warn: Callable[[str], object]) -> Clu
     if options.durable:
         make_durable(directory, numbers)
     present = describe(directory, numbers, base_port or (BASE_PORT_DEFAULT if former is None else former.base_port))
+    present = with_service_ports(present, former or present, options)
+    console_port = present.console_port or CONSOLE_PORT_DEFAULT
+    registry_port = present.registry_port or REGISTRY_PORT_DEFAULT
     watched = write_files_of_clients(directory, present, former or present, protection)
     write_last_start(directory, present)
     check_ports(directory, numbers)
-    if options.registry_port is not None:
-        check_registry(directory, numbers, options.registry_port)
+    if options.registry:
+        check_registry(directory, numbers, registry_port)
     first_start.prepared()
     addresses = {number: client_address(directory, number) for number in numbers}
-    return ClusterFiles(addresses, present.metrics, watched, protection, is_new=not found, notes=archive.notes)
+    return ClusterFiles(
+        addresses,
+        present.metrics,
+        watched,
+        protection,
+        is_new=not found,
+        notes=archive.notes,
+        console_port=console_port if options.console else None,
+        registry_port=registry_port if options.registry else None,
+    )
+
+
+def with_service_ports(present: LastStart, former: LastStart, options: UpOptions) -> LastStart:
+    """Add the ports of the console and the registry. Like the base port, each stays until changed."""
+    return replace(
+        present,
+        console_port=options.console_port or former.console_port,
+        registry_port=options.registry_port or former.registry_port,
+    )
 
 
 def check_existing(directory: Path, found: Sequence[int], *, nodes: int | None, host: str | None, advertise: str | None) -> None:

@@ -1,6 +1,7 @@
 """`up.json` in the directory of a cluster: what `raftlog up` has started there the last time.
 
 With it, the next start notices a node that has vanished, and tells its own addresses from those that a person wrote.
+It also keeps the ports that were chosen for the console and the schema registry.
 """
 
 from __future__ import annotations
@@ -24,6 +25,8 @@ class LastStart(msgspec.Struct, frozen=True, kw_only=True):
     base_port: int
     clients: tuple[str, ...] = ()
     metrics: tuple[str, ...] = ()
+    console_port: int | None = None  # None if no start has chosen one.
+    registry_port: int | None = None
 
 
 def read_last_start(directory: Path) -> LastStart | None:

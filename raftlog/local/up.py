@@ -106,7 +106,7 @@ def run_cluster(cluster: OpenCluster, observer: Observer, stop: Stop) -> bool:
     options, files, supervisor = cluster.options, cluster.files, cluster.supervisor
     watch = Watch(files.addresses, config=None if files.protection is None else files.protection.admin_config)
     has_new_nodes = not files.is_new and options.nodes is not None
-    beside = Beside(options.directory, console_port=options.console_port, registry_port=options.registry_port, has_new_nodes=has_new_nodes)
+    beside = Beside(options.directory, console_port=files.console_port, registry_port=files.registry_port, has_new_nodes=has_new_nodes)
     for note in files.notes:
         observer.event("archive", note)
     try:

@@ -41,8 +41,10 @@ class UpOptions:
     archive: str | None = None  # A directory, or s3://BUCKET/PREFIX. With it, the `archive.s3.…` of `settings` are stored, too.
     replaced: Sequence[int] = ()  # The nodes whose data is lost, and which are prepared again.
     settings: Mapping[str, str] = field(default_factory=dict)  # They override the files of all nodes during this run.
-    console_port: int | None = None  # None: no console runs.
-    registry_port: int | None = None  # None: no schema registry runs.
+    console: bool = False  # It counts only for this run, as does `registry`.
+    console_port: int | None = None
+    registry: bool = False
+    registry_port: int | None = None
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "directory", self.directory.absolute())
@@ -56,7 +58,7 @@ class UpOptions:
         if self.durable and self.settings.get(FLUSH, "1") != "1":
             raise InvalidArgument(f"--durable means {FLUSH}=1, so it excludes --set {FLUSH}={self.settings[FLUSH]}")
         _check_name(self.place.advertised)
-        if self.registry_port is not None:
+        if self.registry:
             require("--registry", extra="registry")
 
     @cached_property

@@ -34,3 +34,4 @@ def test_the_recovery_of_a_quorum():
 def test_the_last_start_of_up():
     found = read_last_start(SAMPLES)
     assert (found.nodes, found.base_port, found.clients, found.metrics) == ((1, 2, 3), 9092, ("127.0.0.1:9092",), ("127.0.0.1:9292",))
+    assert (found.console_port, found.registry_port) == (None, None)

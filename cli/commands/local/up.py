@@ -8,12 +8,10 @@ from typing import Annotated
 
 import typer
 
-from raftlog.local.lazy_console import PORT_DEFAULT as CONSOLE_PORT_DEFAULT
 from raftlog.local.prometheus import how_to_watch
 from raftlog.local.running import LOG_OF_UP
 from raftlog.local.up import Stop, open_cluster, run_cluster
 from raftlog.local.up_options import UpOptions
-from raftlog.registry.embedded import PORT_DEFAULT as REGISTRY_PORT_DEFAULT
 from raftlog.system.signals import STOP_SIGNALS
 
 from ...command import CommandSession, command
@@ -59,11 +57,25 @@ def up(
     ] = False,
     archive: ArchiveOption = None,
     registry: Annotated[bool, typer.Option("--registry", help="Run a schema registry as well, which only this machine reaches.")] = False,
-    registry_port: Annotated[int, typer.Option("--registry-port", min=1, max=65535, help="The port of the schema registry.")] = REGISTRY_PORT_DEFAULT,
+    registry_port: Annotated[
+        int | None,
+        typer.Option(
+            "--registry-port",
+            min=1,
+            max=65535,
+            help="The port of the schema registry. Default: the last one given, or 8081.",
+        ),
+    ] = None,
     console: Annotated[bool, typer.Option("--console/--no-console", help="Offer pages for the browser. They start when somebody opens them.")] = True,
     console_port: Annotated[
-        int, typer.Option("--console-port", min=1, max=65535, help="The port of these pages. If it is in use, another one is chosen.")
-    ] = CONSOLE_PORT_DEFAULT,
+        int | None,
+        typer.Option(
+            "--console-port",
+            min=1,
+            max=65535,
+            help="The port of these pages. If it is in use, another one is chosen. Default: the last one given, or 8080.",
+        ),
+    ] = None,
     detach: Annotated[
         bool, typer.Option("--detach", help="Return when the cluster is ready. It runs until `raftlog down`; `raftlog status` shows it.")
     ] = False,
@@ -90,8 +102,10 @@ def up(
         archive=archive,
         replaced=replaced or (),
         settings=parse_pairs(overrides, "--set"),
-        console_port=console_port if console else None,
-        registry_port=registry_port if registry else None,
+        console=console,
+        console_port=console_port,
+        registry=registry,
+        registry_port=registry_port,
     )
     release = go_to_background(options.directory / LOG_OF_UP) if detach else None
     with open_cluster(options, warn=print_warning) as cluster:

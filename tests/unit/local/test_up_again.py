@@ -17,6 +17,7 @@ from raftlog.client.files import keeping_owner
 from raftlog.config.loading import load
 from raftlog.local.first_start import FirstStart
 from raftlog.local.node_files import config_of, read_properties
+from raftlog.local.up import OpenCluster
 from raftlog.quorum.repair.recovery import write_recovered_log
 from raftlog.quorum.repair.stored_log import StoredLog
 from raftlog.quorum.voter_set import Address, Member, VoterSet
@@ -130,6 +131,31 @@ def test_a_cluster_without_a_majority_is_not_begun_again(tmp_path: Path, up: Up,
     before = contents(tmp_path)
     assert up("--replace", "1", "--replace", "2") == 1
     assert advice in capsys.readouterr().err and contents(tmp_path) == before
+
+
+def test_the_ports_of_the_console_and_the_registry_stay(
+    tmp_path: Path,
+    up: Up,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    started = []
+
+    def ready(cluster: OpenCluster, *_: Any) -> bool:
+        FirstStart(tmp_path).done()
+        started.append(cluster.files)
+        return True
+
+    def ports(*options: str) -> tuple[int | None, int | None]:
+        assert up(*options) == 0
+        return started[-1].console_port, started[-1].registry_port
+
+    monkeypatch.setattr(up_module, "run_cluster", ready)
+    both = ("--console", "--registry")
+    assert ports(*both, "--nodes", "1") == (8080, 8081)
+    assert ports(*both, "--console-port", "7100", "--registry-port", "7101") == (7100, 7101)
+    assert ports("--base-port", "7000") == (None, None)
+    assert ports(*both) == (7100, 7101)
+    assert ports(*both, "--console-port", "8080") == (8080, 7101)
 
 
 def test_an_accepted_disk_needs_no_further_step(tmp_path: Path, up: Up) -> None:
