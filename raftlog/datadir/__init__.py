@@ -11,6 +11,7 @@ lost_topics.py       finds the topics that a damaged metadata log has lost, for 
 stored_catalog.py    reads which segments the archive has, for recovery.py and tiered_gaps.py
 partition_damage.py  finds damaged segments, indexes and checkpoints for the doctor
 plugin_settings.py   translates the settings of the archive for migration.py
+old_messages.py      finds the message formats v0 and v1, for migration.py
 tiered_gaps.py       finds the records that Kafka would delete without uploading them, for migration.py
 
 `raftlog.local` has the functions that start from a node's .properties file.

@@ -24,6 +24,7 @@ from raftlog.core.metadata import records as r
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.core.metadata.replay import apply_batch
 from raftlog.datadir import plugin_settings
+from raftlog.datadir.old_messages import old_messages_in
 from raftlog.datadir.tiered_gaps import tiered_gaps
 from raftlog.errors import ApiError, ConfigError, RaftlogError
 from raftlog.ids import CLAIM_CONFIG_PREFIX, METADATA_TOPIC
@@ -144,12 +145,16 @@ def from_kafka(config: Path) -> Examined:
     if "log.dirs" not in variables:
         kept["log.dirs"] = join_list(_directories(settings))
     completed = plugin_settings.Translation(kept) if tiering.obstacles else plugin_settings.with_metadata(kept, settings, image)
+    try:
+        old = old_messages_in(_directories(settings))
+    except OSError as error:
+        raise CannotMigrate(f"{error.filename} can't be read: {error.strerror}") from None
     return Examined(
         cluster_id=identity.cluster_id,
         node_id=identity.node_id,
         directories=_directories(settings),
-        obstacles=(*obstacles, *completed.obstacles),
-        notes=(*notes, *completed.notes),
+        obstacles=(*obstacles, *completed.obstacles, *old.obstacles),
+        notes=(*notes, *completed.notes, *old.notes),
         settings=completed.settings,
         text=edit_properties(_text(config), dict.fromkeys(present) | completed.settings),
     )

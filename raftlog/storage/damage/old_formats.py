@@ -10,6 +10,7 @@ import struct
 import zlib
 from typing import Final
 
+from raftlog.environment import Buffer, File
 from raftlog.storage.damage.segment_reader import SegmentReader
 
 OLD_FORMAT_REASON: Final = (
@@ -24,14 +25,28 @@ _CRC_END: Final = 16
 
 
 async def has_old_format(reader: SegmentReader) -> bool:
-    """True if the segment begins with an old message. Its CRC rules out a damaged magic byte."""
-    start = await reader.read(0, _START.size)
+    """True if the segment begins with an old message."""
+    size_bytes = _old_message_bytes(await reader.read(0, _START.size), reader.size_bytes)
+    return size_bytes is not None and _is_intact(await reader.read(0, size_bytes))
+
+
+def file_has_old_format(file: File) -> bool:
+    """Do what `has_old_format` does, for a tool. It reads few bytes, and may block."""
+    size_bytes = _old_message_bytes(file.read_at(0, _START.size), file.size())
+    return size_bytes is not None and _is_intact(file.read_at(0, size_bytes))
+
+
+def _old_message_bytes(start: Buffer, file_bytes: int) -> int | None:
+    """Return the size of the old message that begins with these bytes, or None if they are none."""
     if len(start) < _START.size:
-        return False
-    _, length, crc, magic = _START.unpack(start)
-    size_bytes = _LENGTH_END + length
-    is_plausible = _START.size < size_bytes <= min(reader.size_bytes, MESSAGE_BYTES_MAX)
-    if magic not in (0, 1) or not is_plausible:
-        return False
-    message = await reader.read(0, size_bytes)
+        return None
+    _, length, _, magic = _START.unpack(start)
+    size_bytes: int = _LENGTH_END + length
+    is_plausible = _START.size < size_bytes <= min(file_bytes, MESSAGE_BYTES_MAX)
+    return size_bytes if magic in (0, 1) and is_plausible else None
+
+
+def _is_intact(message: Buffer) -> bool:
+    """The CRC rules out a damaged magic byte."""
+    _, _, crc, _ = _START.unpack_from(message)
     return zlib.crc32(message[_CRC_END:]) == int(crc)

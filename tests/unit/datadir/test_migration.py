@@ -8,7 +8,9 @@ import hashlib
 import json
 import os
 import random
+import struct
 import sys
+import zlib
 from collections.abc import AsyncIterator, Mapping
 from pathlib import Path
 from typing import Any
@@ -169,6 +171,32 @@ def test_settings_without_effect_are_named(tmp_path: Path, capsys: pytest.Captur
     monkeypatch.setenv("RAFTLOG_BROKER_RACK", "a")
     assert run(["migrate", "from-kafka", str(directory)]) == 0
     assert "broker.rack" not in (directory / "raftlog.properties").read_text()
+
+
+@pytest.mark.parametrize("magic", [0, 1])
+def test_old_message_formats_are_named(
+    tmp_path: Path,
+    capsys: pytest.CaptureFixture[str],
+    magic: int,
+) -> None:
+    directory = tmp_path / "node"
+    prepare(directory)
+    with_metadata(directory)
+    timestamp = bytes(8) if magic else b""
+    body = bytes([magic, 0]) + timestamp + struct.pack(">ii", -1, 3) + b"old"
+    old = struct.pack(">qiI", 0, len(body) + 4, zlib.crc32(body)) + body
+    new = encode_batch([Record(0, 1, None, b"new")])
+    damaged = new[:16] + bytes([magic]) + new[17:]
+    for name, first in (("ancient-0", old), ("damaged-0", damaged), ("modern-0", new)):
+        (directory / "data" / name).mkdir()
+        (directory / "data" / name / f"{0:020}.log").write_bytes(first)
+
+    error = refusal(directory, "from-kafka", capsys)
+    assert "the newest segment of ancient-0 has the message format v0 or v1" in error
+
+    (directory / "data" / "ancient-0" / f"{1:020}.log").touch()
+    assert run(["migrate", "from-kafka", str(directory)]) == 0
+    assert "note: old segments of ancient-0 have the message format" in capsys.readouterr().out
 
 
 def test_comments_and_changes_by_hand_stay(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
