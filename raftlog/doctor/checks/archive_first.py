@@ -16,17 +16,32 @@ GIVING_UP: Final = (
     "raftlog topics accept-loss ",
     "raftlog topics elect-leaders --unclean ",
 )
+RESTORE: Final = "raftlog restore "
 WHEN: Final = "before you give up what no other node has: shows what the archive can bring back"
 
 
 def with_archive_first(facts: Facts, finding: Finding) -> Finding:
     url = _archive_url(facts)
+    if any(fix.command.startswith(RESTORE) for fix in finding.fixes):
+        return finding
     places = (place for place, fix in enumerate(finding.fixes) if fix.command.startswith(GIVING_UP))
     place = next(places, None)
     if not url or place is None:
         return finding
     restore = Fix(shell_command("raftlog", "restore", *with_options([url], "--dry-run")), WHEN)
     return replace(finding, fixes=(*finding.fixes[:place], restore, *finding.fixes[place:]))
+
+
+def rescue_fix(facts: Facts, topic: str) -> Fix | None:
+    """Return the command that saves the archive's records of a topic, or None without an archive."""
+    url = _archive_url(facts)
+    if not url:
+        return None
+    options = ("--read-only", "--download", f"--topic={topic}", "--dir", "rescue")
+    return Fix(
+        shell_command("raftlog", "restore", *with_options([url], *options)),
+        "first: makes a second cluster with the archive's records, from which you can copy them back",
+    )
 
 
 def _archive_url(facts: Facts) -> str:

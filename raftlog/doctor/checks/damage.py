@@ -14,12 +14,16 @@ from raftlog.text.shell import shell_command, with_options
 
 from ..facts import Facts, Partition
 from ..findings import Finding, Fix, Level, listed
+from .archive_first import rescue_fix
 from .nodes import start_fix
 
 HOUR_MS: Final = 3_600_000
 RECENT_MS: Final = 7 * 24 * HOUR_MS  # As long as the damaged files are kept.
 LINES_MAX: Final = 10  # Of disks, and of repairs. The console has all.
 OUTCOMES: Final = {"repaired": "repaired", "rebuilt": "rebuilt", "lost": "gave up"}
+NOT_FROM_ARCHIVE: Final = (
+    "The archive may have these records, but a compacted log is not repaired from it. Save them first, because a later upload replaces them."
+)
 
 ByBroker = Mapping[int, Sequence[OpenDamage]]
 
@@ -57,15 +61,17 @@ def _finding(facts: Facts, partition: Partition, by_broker: ByBroker) -> Finding
     sentences = [f"Cause: {damage[0].reason}."]
     obstacles = list(dict.fromkeys(found.obstacle for found in damage if found.obstacle))
     stops_readers = partition.leader in by_broker
+    needs_whole_copy = any(found.needs_whole_copy for found in damage)
     fixes: list[Fix] = []
+    give_up: Fix | None = None
 
     if all(found.has_no_copy for found in damage):
         level, state = Level.PROBLEM, "has no intact copy"
-        if any(found.needs_whole_copy for found in damage):
+        if needs_whole_copy:
             state = "has no replica that is whole"
             sentences.append("Replicas compact differently, so they can't repair each other in parts. All copies are kept.")
             sentences.append(f"If you accept the loss, readers continue. {COMPACTED_LOSS}")
-        fixes.append(Fix(_accept_command(partition), "gives up the damaged records, so that readers pass them"))
+        give_up = Fix(_accept_command(partition), "gives up the damaged records, so that readers pass them")
     elif obstacles:
         level = Level.PROBLEM if stops_readers else Level.WARNING
         state = "can't be repaired yet"
@@ -73,10 +79,17 @@ def _finding(facts: Facts, partition: Partition, by_broker: ByBroker) -> Finding
         down = [node for node in partition.replicas if node not in facts.live]
         fixes += [start_fix(facts, node) for node in down]
         if stops_readers:
-            fixes.append(Fix(_accept_command(partition, "--force"), "only if no copy will come back: gives up the damaged records"))
+            give_up = Fix(_accept_command(partition, "--force"), "only if no copy will come back: gives up the damaged records")
     else:
         level, state = Level.WARNING, "is being repaired"
         sentences.append("The broker looks for an intact copy. You need not do anything.")
+
+    rescue = rescue_fix(facts, partition.name.topic)
+    if give_up is not None and rescue is not None and needs_whole_copy:
+        sentences.append(NOT_FROM_ARCHIVE)
+        fixes.append(rescue)
+    if give_up is not None:
+        fixes.append(give_up)
 
     if stops_readers:
         sentences.append("Readers stop at these offsets.")

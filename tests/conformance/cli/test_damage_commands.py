@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shlex
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -223,6 +224,30 @@ def test_a_compacted_log_without_a_whole_copy_is_kept_and_explained(site: Site) 
     (finding,) = eventually(lambda: [each for each in site.findings("damage") if "no replica that is whole" in each.text])
     assert "All copies are kept" in finding.meaning
     assert "a deleted key, may come back" in site.run("topics", "accept-loss", "orders", "--dry-run")[1]
+
+
+def test_the_first_advice_for_a_compacted_log_saves_the_records_of_the_archive(
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    archive = tmp_path / "archive"
+    archive.mkdir()
+    settings = {**PATIENT, "archive.url": str(archive), "archive.interval.ms": 2000}
+    with Cluster(1, settings) as cluster, Admin(cluster.bootstrap_servers) as admin:
+        site = Site(cluster, admin)
+        site.fill(replicas=(1,), **{"cleanup.policy": "compact"})
+        site.run("cluster", "archive")
+        site.damage(1, 4)
+        admin.scrub("orders")
+        (finding,) = eventually(lambda: [each for each in site.findings("damage") if each.fixes])
+        rescue, give_up = (fix.command for fix in finding.fixes)
+        assert give_up == "raftlog topics accept-loss orders:0"
+
+        monkeypatch.chdir(tmp_path)
+        _, *arguments = shlex.split(rescue)
+        run_here(*arguments)
+    segments = tmp_path.glob("rescue/node-*/data/orders-0/*.log")
+    assert any(value_of(4) in path.read_bytes() for path in segments)
 
 
 def test_each_replica_of_a_compacted_log_keeps_what_it_has(site: Site) -> None:

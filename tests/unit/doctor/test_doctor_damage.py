@@ -7,6 +7,7 @@ from pathlib import Path
 from uuid import UUID
 
 import pytest
+from msgspec.structs import replace
 
 from raftlog.core.log.checkpoint_text import format_checkpoint, with_checksum
 from raftlog.doctor import partition_files
@@ -63,6 +64,17 @@ def test_the_archive_is_named_before_records_are_given_up() -> None:
         "raftlog restore s3://bucket/shop --dry-run",
         "raftlog topics accept-loss orders:0",
     ]
+
+
+@pytest.mark.parametrize("report", [damaged(has_no_copy=True), damaged(obstacle="no answer")])
+def test_a_compacted_log_is_restored_before_records_are_given_up(report: ScrubReport) -> None:
+    compacted = tuple(replace(found, needs_whole_copy=True) for found in report.damage)
+    facts = facts_with(replace(report, damage=compacted))
+    facts.stored_archive_url = "s3://bucket/shop"
+    (finding,) = examine(facts)
+    rescue, give_up = (fix.command for fix in finding.fixes)
+    assert rescue.startswith("raftlog restore s3://bucket/shop --read-only --download")
+    assert give_up.startswith("raftlog topics accept-loss orders:0")
 
 
 def test_a_follower_is_not_blamed_for_the_damage_of_its_leader() -> None:
