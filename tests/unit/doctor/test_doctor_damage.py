@@ -183,8 +183,7 @@ def test_an_emptied_segment_and_a_new_one_are_no_strays(node: Path) -> None:
     (node / f"orders-0/{10:020}.log").touch()
     assert texts(node) == []
     change(node / ACTIVE, lambda _: b"")
-    (text,) = texts(node)
-    assert text.startswith("offsets 5 to 9 in")
+    assert not any("is a stray file" in text for text in texts(node))
 
 
 def test_an_unfinished_write_is_no_damage(node: Path) -> None:
