@@ -7,6 +7,7 @@ from pathlib import Path
 from uuid import UUID
 
 import pytest
+from msgspec.structs import replace
 
 from raftlog.core.log.checkpoint_text import format_checkpoint, with_checksum
 from raftlog.doctor import partition_files
@@ -63,6 +64,17 @@ def test_the_archive_is_named_before_records_are_given_up() -> None:
         "raftlog restore s3://bucket/shop --dry-run",
         "raftlog topics accept-loss orders:0",
     ]
+
+
+@pytest.mark.parametrize("report", [damaged(has_no_copy=True), damaged(obstacle="no answer")])
+def test_a_compacted_log_is_restored_before_records_are_given_up(report: ScrubReport) -> None:
+    compacted = tuple(replace(found, needs_whole_copy=True) for found in report.damage)
+    facts = facts_with(replace(report, damage=compacted))
+    facts.stored_archive_url = "s3://bucket/shop"
+    (finding,) = examine(facts)
+    rescue, give_up = (fix.command for fix in finding.fixes)
+    assert rescue.startswith("raftlog restore s3://bucket/shop --read-only --download")
+    assert give_up.startswith("raftlog topics accept-loss orders:0")
 
 
 def test_a_follower_is_not_blamed_for_the_damage_of_its_leader() -> None:
@@ -145,6 +157,33 @@ def test_the_recovery_point_of_a_former_topic_is_no_loss(node: Path) -> None:
     for topic_id, is_lost in ((UUID(int=1001), True), (UUID(int=1002), False)):
         (node / checkpoints.RECOVERY_POINTS).write_bytes(checkpoints.format_offsets({name: 20}, {name: checkpoints.tag_of(topic_id)}))
         assert any("offsets 10 to 19" in text for text in texts(node)) == is_lost
+
+
+@pytest.mark.parametrize("is_stopped_cleanly", [True, False])
+@pytest.mark.parametrize("offset", [2, 7])
+def test_an_empty_segment_inside_another_one_is_no_loss(
+    node: Path,
+    offset: int,
+    is_stopped_cleanly: bool,
+) -> None:
+    if not is_stopped_cleanly:
+        (node / ".kafka_cleanshutdown").unlink()
+    stray = node / f"orders-0/{offset:020}.log"
+    stray.touch()
+    (finding,) = (each for each in diagnose_directory(node) if each.check == "files")
+    assert finding.text.startswith(f"{stray} is a stray file")
+    assert finding.level == Level.WARNING
+    assert not finding.fixes
+
+    change(node / CLOSED, flipped(80))
+    assert any(text.startswith("offsets 0 to 0 in") for text in texts(node))
+
+
+def test_an_emptied_segment_and_a_new_one_are_no_strays(node: Path) -> None:
+    (node / f"orders-0/{10:020}.log").touch()
+    assert texts(node) == []
+    change(node / ACTIVE, lambda _: b"")
+    assert not any("is a stray file" in text for text in texts(node))
 
 
 def test_an_unfinished_write_is_no_damage(node: Path) -> None:
