@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from raftlog import compiled
 from raftlog.ids import LOCAL_CLUSTER_VARIABLE
+from raftlog.quorum.engine.no_cipher import leave_out_cipher
 from raftlog.server.log_file import LogFile
 from raftlog.server.metrics.loop_watch import LoopWatch, TurnWatch
 from raftlog.server.service.managed import ManagedNode, ServiceOptions
@@ -168,6 +169,7 @@ def run(settings: Settings, cluster_id: str | None = None, service: ServiceOptio
     elif compiled.is_expected():
         problem = "are missing, outdated, damaged, or not readable for this user"
         logger.warning("the compiled modules in %s %s, so this node runs the source; run `python -m raftlog.compile`", compiled.home(), problem)
+    leave_out_cipher()
     descriptors.raise_limit()  # Every partition and connection needs some.
     gc.set_threshold(*GC_THRESHOLDS)
     try:

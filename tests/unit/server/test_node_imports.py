@@ -1,0 +1,20 @@
+"""A node's process loads no large package that it does not use."""
+
+import subprocess
+import sys
+
+PROGRAM = """
+import sys
+from raftlog.quorum.engine.no_cipher import leave_out_cipher
+
+leave_out_cipher()
+import raftlog.server.node
+from raftlog.quorum.engine.syncobj import own_copy
+
+own_copy()
+print("cryptography" in sys.modules)
+"""
+
+
+def test_the_raft_engine_works_without_cryptography() -> None:
+    assert subprocess.check_output([sys.executable, "-P", "-c", PROGRAM], text=True).strip() == "False"
