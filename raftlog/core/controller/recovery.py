@@ -65,10 +65,13 @@ class Report(NamedTuple):
         """Compare this log with that of a replica which was in sync."""
         if in_sync.last_epoch == NO_LEADER_EPOCH or self.end.last_epoch <= in_sync.last_epoch:
             return Lineage.AGREES
-        if self.high_watermark >= min(self.end.end_offset, in_sync.end_offset):
-            return Lineage.AGREES  # All its records at the offsets that both have are committed.
         if self.end.end_offset <= in_sync.end_offset:
-            return Lineage.DIVERGES
+            # The logs contradict each other. If this one was committed, either an unclean election
+            # has given it up, or a power loss has undone a truncation of the other one.
+            was_committed = self.high_watermark >= self.end.end_offset
+            return Lineage.UNKNOWN if was_committed else Lineage.DIVERGES
+        if self.high_watermark >= in_sync.end_offset:
+            return Lineage.AGREES  # All its records at the offsets that both have are committed.
         epochs = [epoch for epoch, start in self.uncommitted_epochs if start < in_sync.end_offset]
         if not epochs:
             return Lineage.UNKNOWN

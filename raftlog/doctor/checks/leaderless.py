@@ -52,7 +52,10 @@ def check_leaderless(facts: Facts) -> Iterator[Finding]:
         elif broken:
             why = f"{listed(broken, 'Broker')} may have records that the others lack, and can't open them."
         else:
-            why = "No replica is known to have all the records: a disk was replaced, or put back from an old copy."
+            why = (
+                "No replica is known to have all the records: a disk was replaced, or put back "
+                "from an old copy, or the logs may contradict each other."
+            )
         electable = [partition.name for partition in partitions if set(partition.replicas) & facts.live - set(partition.offline)]
         if electable:
             lossy = (
