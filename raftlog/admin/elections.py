@@ -46,7 +46,8 @@ class LeaderlessPartition:
     `most_complete` is the broker that an unclean election would elect. If the controller can't say
     that, it is the one with the best of these logs, or None if no replica answered.
     If it is elected, records from `lost_from_offset` on are lost, if other replicas have any.
-    That is None if this broker did not answer.
+    That is None if this broker did not answer, or if another log has a newer epoch, and so may
+    lose earlier records.
     """
 
     topic: str
@@ -121,5 +122,14 @@ def _leaderless(key: TopicPartition, replicas: Sequence[int], answers: Mapping[i
         logs=tuple(ReplicaLog(broker=node, last_epoch=None if epoch < 0 else epoch, end_offset=end) for node, (epoch, end) in ends.items()),
         unreachable=tuple(node for node in replicas if node not in ends),
         most_complete=None if best == NO_NODE else best,
-        lost_from_offset=ends[best].end_offset if best in ends else None,
+        lost_from_offset=_lost_from_offset(ends, best),
     )
+
+
+def _lost_from_offset(ends: Mapping[int, LogEnd], winner: int) -> int | None:
+    """Return the winner's end, or None if the other logs may diverge from it before that."""
+    end = ends.get(winner)
+    if end is None:
+        return None
+    may_diverge = any(0 <= end.last_epoch < other.last_epoch for other in ends.values())
+    return None if may_diverge else end.end_offset

@@ -1,0 +1,21 @@
+"""What the preview of an unclean election says may be lost."""
+
+import pytest
+
+from raftlog.admin.elections import _leaderless
+from raftlog.ids import TopicPartition
+from raftlog.protocol.log_ends import LogEnd
+
+
+@pytest.mark.parametrize(
+    ("winner", "other", "lost_from_offset"),
+    [
+        (LogEnd(1, 60), LogEnd(1, 50), 60),
+        (LogEnd(1, 60), LogEnd(2, 55), None),
+        (LogEnd(1, 60), LogEnd(2, 70), None),
+        (LogEnd(-1, 60), LogEnd(2, 55), 60),
+    ],
+)
+def test_the_loss_is_unknown_if_a_newer_epoch_is_passed_over(winner, other, lost_from_offset):
+    risk = _leaderless(TopicPartition("t", 0), (2, 3), {2: winner, 3: other}, 2)
+    assert (risk.most_complete, risk.lost_from_offset) == (2, lost_from_offset)
