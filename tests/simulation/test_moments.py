@@ -499,6 +499,25 @@ def _some_of_each_kind(objects: dict[str, bytes]) -> list[str]:
     return sorted(chosen)
 
 
+@on_stage(2)
+async def test_a_dead_broker_of_an_earlier_release_prevents_moments_until_it_is_unregistered(scene: Scene) -> None:
+    def earlier(right, role):
+        return {name: levels for name, levels in right(role).items() if name != MOMENTS_FEATURE}
+
+    await scene.create(1, **UNTIERED)
+    await scene.cluster.stop(2)
+    with around(BrokerRole, "_features", earlier):
+        await scene.start(2)
+    await scene.cluster.stop(2)
+    before = set(await list_moments(scene.store.client()))
+    await scene.write(1)
+    await asyncio.sleep(4 * INTERVAL_S)
+    assert set(await list_moments(scene.store.client())) <= before
+    await scene.ask_leader(ApiKey.UNREGISTER_BROKER, {"broker_id": 2}, version=0)
+    await asyncio.sleep(4 * INTERVAL_S)
+    assert set(await list_moments(scene.store.client())) - before
+
+
 async def with_offset(scene: Scene) -> Program:
     program = Program(scene)
     await scene.create(**UNTIERED)
