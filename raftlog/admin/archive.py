@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
 from raftlog.client.errors import ClientError
 from raftlog.client.progress import OnProgress, Progress
 from raftlog.protocol import archive_questions
+from raftlog.protocol.archive_questions import Answer
 from raftlog.protocol.archive_report import FULL, REFUSED, ArchiveReport
 
 from .checked_calls import seconds_of
@@ -35,28 +36,42 @@ class ArchiveAdmin(Connected):
         wait_s = seconds_of(wait_s, "wait_s", minimum=0, maximum=WAIT_S_MAX)
         self._archive_now(wait_s, on_progress, room_wait_s=0)
 
-    def free_archive(self, *, dry_run: bool = False, wait_s: float = WAIT_S_DEFAULT, on_progress: OnProgress | None = None) -> list[str]:
+    def free_archive(
+        self,
+        *,
+        dry_run: bool = False,
+        wait_s: float = WAIT_S_DEFAULT,
+        on_progress: OnProgress | None = None,
+        on_plan: Callable[[list[str]], object] | None = None,
+    ) -> list[str]:
         """Make room in the archive, also if its store is full. Return a line for each thing that is given up.
 
-        That is all moments before this call, the deleted topics, and the deleted records. None of them can be restored afterwards.
+        That is the old moments, the deleted topics, and the deleted records. None of them can be restored afterwards.
         Before and after that, this does what `archive_now` does. On a full store it begins with
         what the newest moment does not need, so that there is room for another moment.
-        With `dry_run`, it only returns the lines. Raises ClientError.
+        `on_plan` gets the lines first, and can raise an exception to stop. What the cluster deletes
+        after that is not given up. With `dry_run`, it only returns the lines. Raises ClientError.
         """
         wait_s = seconds_of(wait_s, "wait_s", minimum=0, maximum=WAIT_S_MAX)
-        reports = self._writable_archive()
-        nodes = list(reports)
+        previews = {node: self._answer(node, archive_questions.FREEABLE, wait_s) for node in self._writable_archive()}
+        # Each broker names the moments.
+        plan = list(dict.fromkeys(line for preview in previews.values() for line in preview.lines))
+        if on_plan is not None:
+            on_plan(list(plan))
         if dry_run:
-            return [line for node in nodes for line in self._lines(node, archive_questions.FREEABLE, wait_s)]
+            return plan
+        if not plan:
+            self._archive_now(wait_s, on_progress, room_wait_s=0)
+            return []
         lines: list[str] = []
-        if _is_full(reports) or not self._has_archived(wait_s, on_progress, given_up=lines):
-            lines += self._free_unneeded(nodes, wait_s)
+        if _is_full(self._writable_archive()) or not self._has_archived(wait_s, on_progress, given_up=lines):
+            lines += self._free_unneeded(previews, wait_s)
             if lines:
                 self._has_archived(wait_s, on_progress, given_up=lines)
-        lines += self._order_all(nodes, archive_questions.FREE, wait_s)
+        lines += self._order_all(previews, archive_questions.FREE, wait_s)
         self._archive_now(wait_s, on_progress, room_wait_s=math.inf)
         # The moment that was the newest one may lack records now.
-        self._order_all(nodes, archive_questions.FREE_MOMENTS, wait_s)
+        self._order_all(previews, archive_questions.FREE_MOMENTS, wait_s)
         return lines
 
     def _has_archived(self, wait_s: float, on_progress: OnProgress | None, *, given_up: Sequence[str]) -> bool:
@@ -73,24 +88,25 @@ class ArchiveAdmin(Connected):
             raise ClientError(f"{error}. {done}") from None
         return True
 
-    def _free_unneeded(self, nodes: Sequence[int], wait_s: float) -> list[str]:
+    def _free_unneeded(self, previews: Mapping[int, Answer], wait_s: float) -> list[str]:
         lines: list[str] = []
-        for node in nodes:
+        for node, preview in previews.items():
             try:
-                lines += self._order_all([node], archive_questions.FREE_UNNEEDED, wait_s)
+                lines += self._order_all({node: preview}, archive_questions.FREE_UNNEEDED, wait_s)
             except ClientError as error:
                 if archive_questions.UNKNOWN_ORDER not in str(error):  # Earlier releases lack this step.
                     raise
         return lines
 
-    def _order_all(self, nodes: Sequence[int], what: str, wait_s: float) -> list[str]:
+    def _order_all(self, previews: Mapping[int, Answer], what: str, wait_s: float) -> list[str]:
         lines: list[str] = []
-        for node in nodes:
-            order(self._brokers, node, what)
-            lines += self._lines(node, archive_questions.FREED, wait_s)
+        for node, preview in previews.items():
+            # Earlier releases give a preview no id.
+            order(self._brokers, node, f"{what} {preview.preview_id}".rstrip())
+            lines += self._answer(node, archive_questions.FREED, wait_s).lines
         return lines
 
-    def _lines(self, node: int, question: str, wait_s: float) -> Sequence[str]:
+    def _answer(self, node: int, question: str, wait_s: float) -> Answer:
         answer = ask(self._brokers, node, question, wait_s=wait_s)
         if answer is None:
             raise ClientError(f"broker {node} is of an earlier release, which can't do this")
@@ -98,7 +114,7 @@ class ArchiveAdmin(Connected):
             raise ClientError(f"broker {node} is still at work after {wait_s:g} s")
         if answer.error:
             raise ClientError(f"broker {node}: {answer.error}")
-        return answer.lines
+        return answer
 
     def _archive_now(self, wait_s: float, on_progress: OnProgress | None, *, room_wait_s: float) -> None:
         """A full store is an error only after `room_wait_s`."""

@@ -31,15 +31,20 @@ ERROR_CHARACTERS_MAX: Final = 2000
 
 
 class Answer(msgspec.Struct, frozen=True, kw_only=True):
-    """The answer to a question. While `is_pending`, the broker is still at work: ask again."""
+    """The answer to a question. While `is_pending`, the broker is still at work: ask again.
+
+    An order that frees may be followed by a space and the `preview_id` of an answer to FREEABLE.
+    It then gives up only what that answer has named.
+    """
 
     is_pending: bool = False
     error: str = ""
     lines: tuple[str, ...] = ()
+    preview_id: str = ""
 
     def format(self) -> str:
         """Return the answer, with as many lines as fit. A last line counts the others."""
-        count = LINES_MAX
+        count = len(self.lines) if self.preview_id else LINES_MAX
         error = self.error[:ERROR_CHARACTERS_MAX]
         while True:
             lines = self.lines[:count]

@@ -11,13 +11,15 @@ from unittest import mock
 import pytest
 
 from raftlog.broker.tiering.claim import keeper_of
+from raftlog.broker.tiering.freeing import PREVIEW_BYTES_MAX
 from raftlog.doctor.checks.archive import check_archive
-from raftlog.errors import StoreFull
-from raftlog.protocol.archive_questions import FREE, FREE_MOMENTS, FREE_UNNEEDED, FREEABLE, FREED
+from raftlog.errors import InvalidRequest, StoreFull
+from raftlog.protocol.archive_questions import FREE, FREE_MOMENTS, FREE_UNNEEDED, FREEABLE, FREED, Answer
 from raftlog.protocol.messages import ApiKey
 from raftlog.restore.topics import Selection
 from raftlog.storage.archived_moments import list_moments
 from raftlog.testing.simulation.memory_store import MemoryStore, StoreClient
+from raftlog.text.display import iso_time
 from tests.simulation.cluster.planting import around
 from tests.simulation.cluster.tiering.backup import read_backup
 from tests.simulation.cluster.tiering.programs import TIERED, Program
@@ -74,13 +76,15 @@ async def test_deleted_records_leave_a_full_store_on_request(scene: Scene, confi
         (cause,) = [each for each in check_archive(facts(scene)) if each.is_cause]
         assert "is full" in cause.text and cause.fixes[0].command == "raftlog cluster archive --free"
         objects = dict(scene.store.objects)
-        moments, deleted = (await answer(scene, FREEABLE)).lines
-        assert " moment" in moments and "records of events-0" in deleted
+        preview = await answer(scene, FREEABLE)
+        moments, deleted, newest = preview.lines
+        assert " moment" in moments and "records of events-0" in deleted and "newest moment" in newest
         assert scene.store.objects == objects
-        assert await free(scene) == (moments, deleted)
+        assert await free(scene, f"{FREE} {preview.preview_id}") == (moments, deleted)
         await until_archived(scene)
-    await free(scene, FREE_MOMENTS)
-    assert len(await list_moments(scene.store.client())) == 1
+    await free(scene, f"{FREE_MOMENTS} {preview.preview_id}")
+    (oldest, *_) = await list_moments(scene.store.client())
+    assert iso_time(oldest.time_ms) not in moments + newest
     backup = await backup_of(scene)
     assert (records_of(backup), backup.losses) == (scene.written[6:], [])
     assert await scene.read(6) == scene.written[6:]
@@ -134,6 +138,73 @@ async def test_making_room_keeps_all_that_the_newest_moment_has(scene: Scene, co
     backup = await backup_of(scene)
     assert (records_of(backup), backup.losses) == (scene.written, [])
     assert (await answer(scene, FREEABLE)).lines == ()
+
+
+@BOTH_KINDS
+@on_stage(2, archive_history_ms=3_600_000)
+async def test_a_mistake_after_the_preview_can_be_undone(scene: Scene, tmp_path: Path, configs: dict[str, object]) -> None:
+    async def ask(node: int, question: str) -> Answer:
+        while (found := await scene.tiering(node).requests.answer(question)).is_pending:
+            pass
+        assert not found.error
+        return found
+
+    await scene.until(lambda: keeper_of(scene.cluster.newest) > 0)
+    (other,) = set(scene.cluster.node_ids) - {keeper_of(scene.cluster.newest)}
+    program = Program(scene)
+    await program.create("later", TIERED)
+    await program.write("later", [(None, b"value")])
+    await scene.create(other, **configs)
+    for _ in range(2):
+        await scene.write(6)
+        await until_archived(scene)
+    await scene.delete_records(6)
+    previews = {node: await ask(node, FREEABLE) for node in scene.cluster.node_ids}
+    assert "newest moment" in previews[other].lines[-1]
+    await until_archived(scene)
+    before_mistake = (await list_moments(scene.store.client()))[-1]
+    await scene.delete_records(12)
+    await program.delete("later")
+    await until_archived(scene)
+    for order in (FREE_UNNEEDED, FREE, FREE_MOMENTS):
+        for node, preview in previews.items():
+            scene.tiering(node).requests.obey(f"{order} {preview.preview_id}")
+            await ask(node, FREED)
+    await asyncio.sleep(2 * SETTLED_S)
+    selection = Selection(at=before_mistake.time_ms, verifies=True)
+    survey = await survey_of(scene, dict(scene.store.objects), tmp_path, selection)
+    assert (survey.losses, survey.damaged_moments) == ([], [])
+    restored = {each.name.topic: (each.start_offset, each.end_offset) for each in survey.all()}
+    assert restored == {TOPIC: (6, 12), "later": (0, 1)}
+    assert not [key for key in scene.store.objects if TOPIC in key and scene.written[0][1] in scene.store.objects[key]]
+
+
+@on_stage(archive_history_ms=3_600_000)
+async def test_what_does_not_fit_into_the_preview_stays(scene: Scene) -> None:
+    await with_deletions(scene, {})
+    moments, topic, _ = (await answer(scene, FREEABLE)).lines
+    keys = scene.keys(".log")
+    with mock.patch("raftlog.broker.tiering.freeing.PREVIEW_BYTES_MAX", len(moments + topic) + 10):
+        preview = await answer(scene, FREEABLE)
+    assert "broker 1 has 1 more" in preview.lines[-1]
+    assert await free(scene, f"{FREE} {preview.preview_id}") == (moments, topic)
+    assert scene.keys(".log") == keys
+
+
+def test_a_preview_is_sent_with_all_of_its_lines() -> None:
+    preview = Answer(lines=("x" * 97,) * (PREVIEW_BYTES_MAX // 100 + 3), preview_id="1-1")
+    assert Answer.parse(preview.format()) == preview
+
+
+@on_stage()
+async def test_a_restarted_broker_refuses_the_order_for_an_earlier_preview(scene: Scene) -> None:
+    await fill(scene, {})
+    preview = await answer(scene, FREEABLE)
+    await scene.cluster.stop(1)
+    await scene.start(1)
+    await answer(scene, FREEABLE)
+    with pytest.raises(InvalidRequest, match="Run the command again"):
+        await free(scene, f"{FREE} {preview.preview_id}")
 
 
 async def interruptions(scene: Scene, order: str) -> list[dict[str, bytes]]:

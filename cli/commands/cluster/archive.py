@@ -47,16 +47,18 @@ def archive(
     def show(progress: Progress) -> None:
         status.show(progress.text)
 
-    with connect(ArchiveAdmin, session) as admin:
-        given_up = admin.free_archive(dry_run=True, wait_s=wait_s) if free else []
-        if free and not (dry_run and session.as_json):
-            _show(given_up, is_result=dry_run)
-        if given_up and not dry_run:
+    def show_and_ask(plan: list[str]) -> None:
+        if not (dry_run and session.as_json):
+            _show(plan, is_result=dry_run)
+        if plan and not dry_run:
             confirm(f"{UNTIL_ARCHIVED} Give this up for good?", yes=yes)
+
+    given_up: list[str] = []
+    with connect(ArchiveAdmin, session) as admin:
         try:
-            if given_up and not dry_run:
-                given_up = admin.free_archive(wait_s=wait_s, on_progress=show)
-            elif not dry_run:
+            if free:
+                given_up = admin.free_archive(dry_run=dry_run, wait_s=wait_s, on_progress=show, on_plan=show_and_ask)
+            else:
                 admin.archive_now(wait_s=wait_s, on_progress=show)
         finally:
             status.clear()

@@ -16,6 +16,7 @@ take_losses.py      finds what `archive.claim=take` would give up
 operator_requests.py  what `raftlog cluster archive` and other commands ask for
 questions.py        works on those requests in the background
 freeing.py          makes room in a full store
+previews.py         remembers what was shown before that
 metadata_topic.py   writes `__remote_log_metadata`, and reads it into the catalog
 snapshots.py        the catalog's snapshots, on the disk and in the archive
 tier.py             how far one replica is in the archive; its local retention

@@ -5,6 +5,7 @@ write, so this deletes first, and the regular work tells afterwards. The command
 that the newest moment needs. If that is not enough, this moment lacks what was deleted from the
 cluster after it, until the next one is recorded.
 
+An order gives up only what its preview has shown: see `previews.py`.
 Each leader frees its partitions, and the keeper the deleted topics.
 Each coroutine raises RaftlogError.
 """
@@ -26,6 +27,7 @@ from raftlog.broker.tiering.archive import Archive
 from raftlog.broker.tiering.checks import KEYS_PER_SLICE
 from raftlog.broker.tiering.copies import Copies
 from raftlog.broker.tiering.led import Led
+from raftlog.broker.tiering.previews import Shown
 from raftlog.broker.tiering.removals import SEGMENTS_PER_STEP, Removals
 from raftlog.core.tiering import records
 from raftlog.core.tiering.copies import COPIES, HEAD, Listing, Stamp, copy_key, head_stamps
@@ -40,6 +42,7 @@ from raftlog.storage.archived_moments import list_moments, read_moment
 from raftlog.text.display import counted, iso_time, size_text
 
 KEYS_PER_STEP: Final = 1000
+PREVIEW_BYTES_MAX: Final = 30_000  # With its last lines, a preview must fit into one answer.
 
 
 @dataclass(kw_only=True)
@@ -49,8 +52,11 @@ class _Item:
     text: str
     keys: list[str] = field(default_factory=list)
     later_keys: list[str] = field(default_factory=list)
+    topic_id: TopicId | None = None  # It is set for a deleted topic.
     name: RemoteName | None = None
     segments: Sequence[RemoteSegment] = ()
+    stamps: set[Stamp] = field(default_factory=set)
+    end_offset: Offset = 0  # The deleted records end here.
     is_allowed: Callable[[], bool] = lambda: True
 
 
@@ -69,42 +75,60 @@ class Freeing:
         self._removals = removals
         self._metadata = metadata
 
-    async def preview(self) -> list[str]:
-        """Return a line for each thing that `free` would give up."""
-        return [item.text for item in await self._items(with_moments=self._archive.claim.is_keeper)]
+    async def preview(self) -> tuple[list[str], Shown]:
+        """Return a line for each thing that `free` would give up, and what the lines stand for."""
+        found, newest = await self._items(None)
+        items = _fitting(found)
+        shown = Shown(newest_moment=None if newest is None else newest.id)
+        for item in items:
+            if item.topic_id is not None:
+                shown.topics.add(item.topic_id)
+            if item.name is not None:
+                shown.add_records(item.name, item.end_offset)
+                shown.stamps.setdefault(item.name, set()).update(item.stamps)
+        lines = [item.text for item in items]
+        if newest is not None and shown.is_needed_by(newest):
+            lines.append(f"the newest moment, {iso_time(newest.id.time_ms)}, which has some of this")
+        if rest_count := len(found) - len(items):
+            node_id = self._archive.settings.node_id
+            lines.append(f"(broker {node_id} has {rest_count:,} more, which only the next run shows and gives up)")
+        return lines, shown
 
-    async def free(self, *, spares_moment: bool = False) -> list[str]:
-        """Give up all that `preview` names, and return its lines.
+    async def free(self, shown: Shown | None, *, spares_moment: bool = False) -> list[str]:
+        """Give up what a preview has shown, or else all that one would show now. Return the lines.
 
         With `spares_moment`, all that the newest moment needs stays. The first broker that gets
         the order gives up the old moments, because it deletes records of theirs.
         """
-        items = await self._items(with_moments=True, spares_moment=spares_moment)
+        items, _ = await self._items(shown, spares_moment=spares_moment)
         await self._replicas.checkpoint_log_starts()
         for item in items:
             await self._give_up(item)
         return [item.text for item in items]
 
-    async def free_moments(self) -> list[str]:
-        """Give up only the moments before the newest one."""
-        items, _ = await self._old_moments()
-        for item in items if self._archive.claim.is_keeper else ():
+    async def free_moments(self, shown: Shown | None) -> list[str]:
+        """Give up only the old moments."""
+        items, _ = await self._old_moments(shown)
+        for item in items:
             await self._give_up(item)
         return []
 
     # --- Finding ---
 
-    async def _items(self, *, with_moments: bool, spares_moment: bool = False) -> list[_Item]:
-        """The moments come first, so that none is left whose records are gone, except the newest."""
+    async def _items(self, shown: Shown | None, *, spares_moment: bool = False) -> tuple[list[_Item], Moment | None]:
+        """Return what to give up, and the oldest moment that stays.
+
+        The moments come first, so that none is left whose records are gone, except the newest.
+        """
         archive = self._archive
         await self._require_own()
         await archive.topic.sync()
-        old_moments, kept = await self._old_moments()
+        items, kept = await self._old_moments(shown)
         if spares_moment and kept is None:
-            return []
-        items = old_moments if with_moments else []
+            return [], None
         if archive.claim.is_keeper:
-            items += await self._deleted_topics(kept if spares_moment else None)
+            topics = await self._deleted_topics(kept if spares_moment else None)
+            items += [item for item in topics if shown is None or item.topic_id in shown.topics]
         cuts = {} if kept is None else kept.cuts_by_partition()
         listings = await list_copies(archive.store)
         for partition in list(self._replicas.hosted()):
@@ -114,16 +138,28 @@ class Freeing:
                 start_offset = led.partition.log.earliest_offset
                 if spares_moment:
                     start_offset = min(start_offset, 0 if cut is None else cut.start_offset)
+                if shown is not None:
+                    start_offset = min(start_offset, shown.end_offsets.get(led.name, 0))
                 items += self._deleted_segments(led, start_offset)
                 # Without its head, nothing tells which pieces of a copy are needed. All stay.
                 with suppress(ObjectDamaged, ObjectMissing):
-                    items += await self._old_pieces(led, listings.get(led.name, {}), cut, start_offset)
+                    items += await self._old_pieces(led, listings.get(led.name, {}), cut, start_offset, shown)
             await asyncio.sleep(0)
-        return items
+        return items, kept
 
-    async def _old_moments(self) -> tuple[list[_Item], Moment | None]:
-        """Return what to give up, and the moment that stays: the newest one that can be read."""
+    async def _old_moments(self, shown: Shown | None) -> tuple[list[_Item], Moment | None]:
+        """Return what to give up, and the oldest moment that stays.
+
+        That is the first one since the preview that needs nothing of it, so that a later mistake
+        can still be undone. Otherwise it is the newest one that can be read.
+        """
         moments = await list_moments(self._archive.store)
+        for place, moment_id in enumerate(moments):
+            if shown is not None and (shown.newest_moment is None or moment_id >= shown.newest_moment):
+                with suppress(ObjectDamaged, ObjectMissing):
+                    kept = await read_moment(self._archive.store, moment_id)
+                    if not shown.is_needed_by(kept):
+                        return _giving_up(moments[:place]), kept
         for place in reversed(range(len(moments))):
             with suppress(ObjectDamaged):
                 kept = await read_moment(self._archive.store, moments[place])
@@ -156,6 +192,7 @@ class Freeing:
                 text=f"the deleted topic {name} ({size_text(sizes[topic_id])})",
                 keys=keys[name, topic_id],
                 later_keys=notes.get(topic_id, []),
+                topic_id=topic_id,
             )
             for name, topic_id in sorted(keys)
         ]
@@ -182,9 +219,9 @@ class Freeing:
         offsets = f"{segments[0].start_offset} to {end_offset - 1}"
         text = f"the deleted records of {led.name}, offsets {offsets} ({size})"
         is_allowed = partial(_is_sure, led)
-        return [_Item(text=text, name=led.name, segments=segments, is_allowed=is_allowed)]
+        return [_Item(text=text, name=led.name, segments=segments, end_offset=end_offset, is_allowed=is_allowed)]
 
-    async def _old_pieces(self, led: Led, listing: Listing, cut: Cut | None, start_offset: Offset) -> list[_Item]:
+    async def _old_pieces(self, led: Led, listing: Listing, cut: Cut | None, start_offset: Offset, shown: Shown | None) -> list[_Item]:
         """Find the objects of a copy that only old moments need, and the pieces with only deleted records."""
         stamps = head_stamps(listing)
         if not stamps:
@@ -195,9 +232,10 @@ class Freeing:
             kept = await get_head(self._archive.store, led.name, cut.head)
         named = {*kept.named(), *newest.named()}
         needless: set[Stamp] = {stamp for stamp, _ in listing if stamp < kept.stamp} - named
-        for piece in (*kept.pieces, *newest.pieces):
-            if piece.end_offset <= start_offset:
-                needless.add(piece.stamp)
+        deleted = [piece for piece in (*kept.pieces, *newest.pieces) if piece.end_offset <= start_offset]
+        needless |= {piece.stamp for piece in deleted}
+        if shown is not None:
+            needless &= shown.stamps.get(led.name, set())
         objects = [(stamp, suffix) for stamp, suffix in sorted(listing) if stamp in needless]
         if not objects:
             return []
@@ -205,7 +243,17 @@ class Freeing:
         heads = [copy_key(led.name, stamp) + suffix for stamp, suffix in objects if suffix == HEAD]
         rest = [copy_key(led.name, stamp) + suffix for stamp, suffix in objects if suffix != HEAD]
         text = f"the deleted and replaced records of {led.name} ({size})"
-        return [_Item(text=text, keys=heads, later_keys=rest, is_allowed=partial(_is_sure, led))]
+        return [
+            _Item(
+                text=text,
+                keys=heads,
+                later_keys=rest,
+                name=led.name,
+                stamps=needless,
+                end_offset=max((piece.end_offset for piece in deleted), default=0),
+                is_allowed=partial(_is_sure, led),
+            )
+        ]
 
     # --- Deleting ---
 
@@ -240,6 +288,16 @@ class Freeing:
             await archive.delete_segments([key_of(name, segment) for segment in some])
             await self._require_own()  # A drive that is not mounted has no objects either.
             await self._removals.forget(name, some)
+
+
+def _fitting(items: list[_Item]) -> list[_Item]:
+    """Return as many items as one preview can show."""
+    size_bytes = 0
+    for count, item in enumerate(items):
+        size_bytes += len(item.text) + len('"",')
+        if size_bytes > PREVIEW_BYTES_MAX:
+            return items[:count]
+    return items
 
 
 def _is_sure(led: Led) -> bool:

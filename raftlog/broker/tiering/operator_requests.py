@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
+from functools import partial
+
 from raftlog.background import BackgroundTasks
 from raftlog.broker.cluster.metadata import MetadataFollower
 from raftlog.broker.tiering.archive import Archive
 from raftlog.broker.tiering.freeing import Freeing
+from raftlog.broker.tiering.previews import Previews, Shown
 from raftlog.broker.tiering.questions import Questions, Work
 from raftlog.broker.tiering.recorder import Recorder
 from raftlog.broker.tiering.take_losses import take_losses
@@ -20,15 +24,17 @@ class OperatorRequests:
     def __init__(self, archive: Archive, recorder: Recorder, freeing: Freeing, metadata: MetadataFollower, background: BackgroundTasks) -> None:
         self._archive = archive
         self._recorder = recorder
+        self._freeing = freeing
+        self._previews = Previews()
         self._questions = Questions(archive, background)
         self._work_of_questions: dict[str, Work] = {
             names.OWNER: self._check_owner,
             names.TAKE_LOSSES: lambda: take_losses(archive, metadata.image),
-            names.FREEABLE: freeing.preview,
+            names.FREEABLE: self._preview,
         }
-        self._work_of_orders: dict[str, Work] = {
+        self._work_of_orders: dict[str, Callable[[Shown | None], Awaitable[list[str]]]] = {
             names.FREE: freeing.free,
-            names.FREE_UNNEEDED: lambda: freeing.free(spares_moment=True),
+            names.FREE_UNNEEDED: partial(freeing.free, spares_moment=True),
             names.FREE_MOMENTS: freeing.free_moments,
         }
 
@@ -42,10 +48,18 @@ class OperatorRequests:
         if order == names.NOW:
             self._archive.ordered_ms = self._archive.clock.wall_ms()
             self._recorder.request()
-        elif order not in self._work_of_orders:
+            return
+        what, _, preview_id = order.partition(" ")
+        if what not in self._work_of_orders:
             raise InvalidRequest(f"{names.UNKNOWN_ORDER} {order!r}.")
-        elif not self._questions.begin_again(names.FREED, self._work_of_orders[order]):
+        shown = self._previews.get(preview_id) if preview_id else None
+        if not self._questions.begin_again(names.FREED, partial(self._work_of_orders[what], shown)):
             raise InvalidRequest("This broker is still making room in the archive.")
+
+    async def _preview(self) -> Answer:
+        lines, shown = await self._freeing.preview()
+        preview_id = self._previews.add(shown, now_ms=self._archive.clock.wall_ms())
+        return Answer(lines=tuple(lines), preview_id=preview_id)
 
     async def _check_owner(self) -> list[str]:
         await self._archive.claim.require_own()

@@ -19,8 +19,8 @@ from raftlog.protocol.archive_questions import Answer
 WAIT_MS: Final = 500  # A request waits this long for its answer.
 KEPT_MS: Final = 2000  # An answer that nobody has fetched within this time is out of date.
 
-Work: TypeAlias = Callable[[], Awaitable[Sequence[str]]]
-"""Returns the lines of an answer. Raises RaftlogError."""
+Work: TypeAlias = Callable[[], Awaitable[Answer | Sequence[str]]]
+"""Returns an answer, or only its lines. Raises RaftlogError."""
 
 
 @dataclass(slots=True)
@@ -72,7 +72,8 @@ class Questions:
 
     async def _do(self, question: str, asked: _Asked, work: Work) -> None:
         try:
-            asked.answer = Answer(lines=tuple(await work()))
+            result = await work()
+            asked.answer = result if isinstance(result, Answer) else Answer(lines=tuple(result))
         except RaftlogError as error:
             asked.answer = Answer(error=str(error))
         except Exception as error:

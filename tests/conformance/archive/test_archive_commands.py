@@ -273,3 +273,24 @@ def test_cluster_archive_shows_what_it_frees(cluster: Cluster, tmp_path: Path) -
     assert not list(tmp_path.glob("archive/orders-*/0/*.log"))
     assert restored_ends(tmp_path / "archive") == {"orders": COUNT}
     assert "--dry-run needs --free" in command(cluster, "cluster archive --dry-run", status=2)[1]
+
+
+def test_cluster_archive_frees_nothing_that_is_deleted_after_its_list(tmp_path: Path) -> None:
+    def answer_late(*_: object, **__: object) -> None:
+        with Admin(cluster.bootstrap_servers, timeout_s=WAIT_S) as admin:
+            admin.delete_records("purged", before_offset=1)
+            admin.delete_topic("dropped")
+
+    (archive := tmp_path / "archive").mkdir()
+    settings = {"archive.url": str(archive), "log.remote.storage.enable": "true"}
+    with Cluster(nodes=1, settings=settings | QUICK) as cluster:
+        for topic in ("old", "purged", "dropped"):
+            cluster.create_topic(topic)
+            command(cluster, f"produce {topic}", stdin="tea\n")
+        command(cluster, "cluster archive")
+        command(cluster, "topics delete-records old --all --yes")
+        command(cluster, "cluster archive")
+        with mock.patch("raftlog_cli.commands.cluster.archive.confirm", answer_late):
+            shown = command(cluster, "cluster archive --free")[1]
+    assert "old-0" in shown and "purged" not in shown and "dropped" not in shown
+    assert {path.parts[-3].split("-")[0] for path in archive.glob("*/0/*.log")} == {"purged", "dropped"}

@@ -9,7 +9,7 @@ import pytest
 
 from raftlog.admin.archive import ArchiveAdmin
 from raftlog.client.errors import ClientError
-from raftlog.protocol.archive_questions import FREE, FREE_MOMENTS, NOW
+from raftlog.protocol.archive_questions import FREE, FREE_MOMENTS, FREE_UNNEEDED, NOW, Answer
 from raftlog.protocol.archive_report import FULL
 
 
@@ -17,8 +17,8 @@ from raftlog.protocol.archive_report import FULL
     ("store", "expected"),
     [
         ("has room", [NOW, FREE, NOW, FREE_MOMENTS]),
-        ("is full", [FREE, NOW, FREE_MOMENTS]),
-        ("fills up", [NOW, FREE, NOW, FREE_MOMENTS]),
+        ("is full", [FREE_UNNEEDED, FREE, NOW, FREE_MOMENTS]),
+        ("fills up", [NOW, FREE_UNNEEDED, FREE, NOW, FREE_MOMENTS]),
         ("is held back", [NOW]),
     ],
 )
@@ -38,7 +38,8 @@ def test_a_moment_is_recorded_before_the_deletions(store: str, expected: list[st
         admin,
         _writable_archive=lambda: {1: report},
         _archive_now=archive_now,
-        _order_all=lambda _nodes, what, _wait_s: steps.append(what),
+        _answer=lambda *_: Answer(lines=("2 moments",)),
+        _order_all=lambda _previews, what, _wait_s: steps.append(what) or [],
     ):
         if store == "is held back":
             with pytest.raises(ClientError, match="Nothing was given up"):
