@@ -2,6 +2,10 @@
 
 A clock is kept as its *lead*: how far it is ahead of the controller's monotonic clock. So the votes
 stay valid while time passes, and the controller's own wall clock is only one vote among them.
+
+The result is the median. With three or more votes, one wrong clock can't move it beyond the right
+ones. An even number of votes has two medians, `earliest_ms` and `latest_ms`. If they differ, the
+node takes the safe one for each purpose: see `server/clock/cluster_clock.py`.
 """
 
 from __future__ import annotations
@@ -28,7 +32,7 @@ WRONG_CLOCKS_MAX: Final = 32  # In one response.
 class Vote(NamedTuple):
     machine: str | NodeId
     lead_ms: int
-    confirmed_lead_ms: int | None
+    confirmed_lead_ms: int | None  # The time that this node has learned from an earlier majority.
     received_ms: int
 
 

@@ -100,22 +100,25 @@ class _Disk:
 
     @property
     def hangs(self) -> bool:
+        """True if the whole disk has stalled for the limit, or one operation for much longer."""
         return self._stalled_ms >= self._limit_ms or self.waited_ms >= STUCK_LIMITS * self._limit_ms
 
     def look(self, waits: Sequence[DiskWait], *, passed_ms: int) -> None:
         before = self._waited_ms
-        own = filter(self._has, waits)
-        self._waited_ms = {wait: before[wait] + passed_ms if wait in before else 0 for wait in own}
+        self._waited_ms = {}
+        for wait in filter(self._is_own, waits):
+            self._waited_ms[wait] = before[wait] + passed_ms if wait in before else 0
         is_still_waiting = any(wait in before for wait in self._waited_ms)
         # Reads and the size of the disk may come from memory. Only a sync proves that it works.
-        if is_still_waiting and not any(wait.has_synced for wait in before):
+        has_synced = any(wait.has_synced for wait in before)
+        if is_still_waiting and not has_synced:
             self._stalled_ms += passed_ms
         else:
             self._stalled_ms = 0
         if self._stalled_ms * PROBES_PER_LIMIT >= self._limit_ms:
             self.probe.wake()
 
-    def _has(self, wait: DiskWait) -> bool:
+    def _is_own(self, wait: DiskWait) -> bool:
         is_inside = f"{wait.path}/".startswith(f"{self.path.rstrip('/')}/")
         return is_inside and self._directory.failure is None
 

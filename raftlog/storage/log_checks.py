@@ -73,7 +73,8 @@ class LogChecks(LogState):
     async def check(self, batches: Buffer, *, start_offset: Offset, end_offset: Offset) -> None:
         """Check the result of a read of this range, before anything acts on it.
 
-        Raises RecordsDamaged, KafkaStorageError. If segments change meanwhile, nothing is known.
+        Raises RecordsDamaged, KafkaStorageError. If segments are cut or replaced meanwhile, bad
+        batches raise nothing: the caller must notice that change itself, and read again.
         """
         changes = self.segments.changes
         check = BatchCheck(batches, start_offset, self.epochs)
@@ -87,6 +88,7 @@ class LogChecks(LogState):
         is_nothing_found = not len(batches) and start_offset < min(end_offset, self.log_end_offset)
         if not has_gaps and not is_nothing_found:
             return
+        # A gap comes from compaction or from damage. Only the whole segment can tell which.
         segment = self.segments.holding(start_offset)
         next_offset = self.offsets_of(segment).stop
         await self._require_valid_gaps(segment)
@@ -153,14 +155,16 @@ class LogChecks(LogState):
             found = await self.inspect(segment)
         except StorageError as error:
             raise KafkaStorageError(str(error)) from error
-        if found is not None and self.is_news(found):
+        if found is not None and self.is_new_damage(found):
             raise self.suspect(segment.base_offset, found.reason)
 
-    def is_news(self, found: Inspection) -> bool:
+    def is_new_damage(self, found: Inspection) -> bool:
         """True if an inspection has found damage that readers could still meet."""
+        if found.problem is not None or found.is_aborted_wrong:
+            return True
+        # Placeholders do no harm if they are closed already, or lie before the start of the log.
         missing = (range(max(offsets.start, self.log_start_offset), offsets.stop) for offsets in found.missing)
-        is_known = all(self.damage.covers(offsets) for offsets in missing if offsets)
-        return found.problem is not None or found.is_aborted_wrong or not is_known
+        return not all(self.damage.covers(offsets) for offsets in missing if offsets)
 
     async def inspect(self, segment: Segment, *, pace: Pace | None = None) -> Inspection | None:
         """Read a segment and its indexes. Return None if it is no longer part of the log.
@@ -168,7 +172,8 @@ class LogChecks(LogState):
         With a `pace`, this reads the disk itself where it can. Raises StorageError if a file can't be opened.
         """
         while not segment.is_removed and self._failure is None:
-            state = (segment.cut_count, segment is self.segments.active)
+            cut_count = segment.cut_count
+            was_closed = segment is not self.segments.active
             try:
                 expected, found = await self._inspect_once(segment, pace)
             except StorageError:
@@ -176,9 +181,10 @@ class LogChecks(LogState):
                     return None
                 raise
             # Appends and a roll do not change the bytes that were read. A truncation does.
-            is_unchanged = state[0] == segment.cut_count and (state[1] or segment is not self.segments.active)
-            if is_unchanged and not segment.is_removed:
-                self._remember(segment, expected, found)
+            is_active_again = was_closed and segment is self.segments.active
+            is_truncated = segment.cut_count != cut_count or is_active_again
+            if not is_truncated and not segment.is_removed:
+                self._note_valid_gaps(segment, expected, found)
                 return found
         return None
 
@@ -205,7 +211,8 @@ class LogChecks(LogState):
             contents, is_required = [None, None], False  # The next flush writes them.
         offsets = OffsetIndex.parse(segment.base_offset, contents[0] or b"")
         times = TimeIndex.parse(segment.base_offset, contents[1] or b"")
-        is_short = len(offsets) < written[0] or len(times) < written[1]
+        offset_count, time_count = written
+        is_short = len(offsets) < offset_count or len(times) < time_count
         are_files_whole = not is_required or (None not in contents and not is_short)
         indexes = SegmentIndexes(
             offsets=offsets, times=times, aborted=segment.aborted, are_complete=is_required and segment is not self.segments.active
@@ -225,7 +232,7 @@ class LogChecks(LogState):
             may_be_compacted=self.config.compacts or segment.base_offset < self.compacted_offset,
         )
 
-    def _remember(self, segment: Segment, expected: ExpectedSegment, found: Inspection) -> None:
+    def _note_valid_gaps(self, segment: Segment, expected: ExpectedSegment, found: Inspection) -> None:
         """Let the gaps of an intact segment count as valid. From now on, a checksum vouches for them."""
         if found.problem is not None:
             segment.gaps_checked_ms = None

@@ -41,10 +41,10 @@ class RepairPostponed(RaftlogError):
 class Replacement:
     """How a segment is written again."""
 
-    copies: Copies
+    copies: Copies  # It is asked only for the offsets whose batches are not taken from this replica.
     is_copied_whole: bool = False  # No batch of this replica is used.
-    unfound: Placeholder = Placeholder.MISSING  # For the offsets that nobody has.
-    keeps_original: bool = True
+    unfound: Placeholder = Placeholder.MISSING  # For the offsets that `copies` does not have.
+    keeps_original: bool = True  # The old file stays beside the log, as `*.damaged`.
     must_be_complete: bool = False  # If an offset is not found, the old segment stays.
 
 
@@ -68,7 +68,11 @@ class SegmentRepairs:
         await self._restore_name(segment)
 
     async def _restore_name(self, segment: Segment) -> None:
-        """Give a removed segment a file again. If this node still has it open, nothing is lost."""
+        """Create the file of a segment again if somebody has deleted it, or put a shorter one there.
+
+        If this node still has the former file open, it copies that. What it can't copy, for example
+        to a full disk, counts as damage.
+        """
         path = segment.path()
         stored_bytes = self._files.size(path) if self._files.exists(path) else -1
         unlinked = segment.open_file
@@ -84,8 +88,10 @@ class SegmentRepairs:
     async def replace(self, segment: Segment, how: Replacement) -> list[range]:
         """Write a closed segment again, and return the offsets that are still missing."""
         log = self._log
-        await log.save_damage()
-        await log.flush()  # As in a compaction: a start after a crash must not check the new segment against the old one's checkpoints.
+        await log.save_damage()  # First: after a crash, readers must not pass the new placeholders.
+        # As in a compaction: a start after a crash must not check the new segment against the old
+        # one's checkpoints.
+        await log.flush()
         if segment.is_removed or segment is log.segments.active:
             raise RepairPostponed("the log was cut")
         changes = log.segments.changes
@@ -93,14 +99,17 @@ class SegmentRepairs:
         if not await has_room(self._files, log.directory, segment.size_bytes):
             raise RepairPostponed(NO_ROOM)
 
+        # The new segment is written, synced and read again before it takes the old one's place.
         self._require_unchanged(changes)
         writer = self._begin(offsets, timestamp_ms=self._newest_ms(segment))
         try:
             await self._fill(writer, segment, offsets, how, changes)
             if how.must_be_complete and writer.missing:
-                raise RepairPostponed(f"offsets {writer.missing[0].start} to {writer.missing[0].stop - 1} can't be read, and have no other copy")
+                first = writer.missing[0]
+                raise RepairPostponed(f"offsets {first.start} to {first.stop - 1} can't be read, and have no other copy")
             await writer.finish(segment.aborted, keeps_layout=log.config.compacts)
             self._require_unchanged(changes)
+            # Retention uses this time for a segment without timestamps.
             self._files.set_modified_ms(writer.segment.path(), self._files.modified_ms(segment.path()))
             if not await log.replace_segments(writer.segment, [segment]):
                 raise RepairPostponed("the log was cut, or its files are open in another program")
@@ -108,11 +117,10 @@ class SegmentRepairs:
             self._require_unchanged(changes)  # The files of a deleted log are gone, which is no error of the disk.
             raise
         finally:
-            if writer.segment.stage == CLEANED:
-                with suppress(StorageError):
-                    writer.segment.remove()
+            _remove_unless_used(writer.segment)
 
         await self._retire(segment, is_kept=how.keeps_original)
+        # If the new segment has become full, the next attempt puts the rest into another one.
         rest = range(writer.end_offset, offsets.stop)
         if rest:
             await self.insert_missing(rest)
@@ -129,9 +137,7 @@ class SegmentRepairs:
             self._require_unchanged(changes)
             self._log.segments.insert(writer.segment)
         finally:
-            if writer.segment.stage == CLEANED:
-                with suppress(StorageError):
-                    writer.segment.remove()
+            _remove_unless_used(writer.segment)
         await self._files.sync_directory_later(self._log.directory)
 
     def _begin(self, offsets: range, *, timestamp_ms: int) -> SegmentWriter:
@@ -145,12 +151,13 @@ class SegmentRepairs:
             return self._clock.wall_ms()
 
     def _require_unchanged(self, changes: int) -> None:
+        """Raise RepairPostponed if the log was cut or deleted during an `await`."""
         if changes != self._log.segments.changes:
             raise RepairPostponed("the log has changed")
 
     async def _fill(self, writer: SegmentWriter, segment: Segment, offsets: range, how: Replacement, changes: int) -> None:
         """Write batches and placeholders up to the end of `offsets`, or until the segment is full."""
-        own = _only(offsets) if how.is_copied_whole else self._own_pieces(segment)
+        own = _all_missing(offsets) if how.is_copied_whole else self._own_pieces(segment)
         async for own_piece in own:
             self._require_unchanged(changes)
             if isinstance(own_piece, Salvaged):
@@ -159,9 +166,11 @@ class SegmentRepairs:
                 if own_piece.stop < offsets.stop:
                     raise RepairPostponed("the other copy is too large for this segment")
                 return
+        # A gap at the end is filled. Otherwise the segment would look as if it was cut short.
         writer.append_placeholder(Placeholder.COMPACTED, range(writer.end_offset, offsets.stop))
 
     async def _own_pieces(self, segment: Segment) -> AsyncIterator[Piece]:
+        """Yield this replica's intact batches, and the offsets that need another copy."""
         expected = self._log.expected(segment)
         with closing(SegmentReader.open(self._files, segment.path())) as reader:
             async for piece in salvage(reader, expected, ends_early=False):
@@ -178,11 +187,12 @@ class SegmentRepairs:
             writer.append_placeholder(Placeholder.COMPACTED, range(writer.end_offset, offsets.stop))
         async for piece in how.copies(wanted):
             first_offset = piece.header.base_offset if isinstance(piece, Salvaged) else piece.start
-            if first_offset <= wanted.start:
+            if first_offset <= wanted.start:  # This covers the deleted offsets before it, if any.
                 writer.append_placeholder(Placeholder.COMPACTED, range(writer.end_offset, first_offset))
             if isinstance(piece, range):
                 writer.append_placeholder(how.unfound, piece)
             elif first_offset < writer.end_offset or piece.header.end_offset > offsets.stop:
+                # The batch reaches into this replica's own. Only an empty one can be left out.
                 if piece.header.record_count:
                     raise RepairPostponed(f"the other copy has another batch at offset {first_offset}")
             elif writer.segment.size_bytes + len(piece.content) > SEGMENT_BYTES_MAX:
@@ -202,5 +212,12 @@ class SegmentRepairs:
         await segment.remove_later()
 
 
-async def _only(offsets: range) -> AsyncIterator[Piece]:
+def _remove_unless_used(segment: Segment) -> None:
+    """Remove a new segment that has not become part of the log. If that fails, the next start does."""
+    if segment.stage == CLEANED:
+        with suppress(StorageError):
+            segment.remove()
+
+
+async def _all_missing(offsets: range) -> AsyncIterator[Piece]:
     yield offsets

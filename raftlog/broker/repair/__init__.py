@@ -1,6 +1,7 @@
 """Finds damage in the logs of this broker, and repairs it from the other replicas.
 
 While one intact copy of a record exists, readers get it, and every replica ends up intact.
+`storage/damage/__init__.py` explains the terms, such as closed, doubtful and whole.
 
 service.py          puts the parts together, and reports to the tools. Start here
 scrubber.py         reads all files regularly, or on request

@@ -1,4 +1,8 @@
-"""Repairs the damaged logs of this broker, and tries again with exponential backoff until they are whole."""
+"""Repairs the damaged logs of this broker, and tries again with exponential backoff until they are whole.
+
+The repair never stops by itself, and never gives records up. `has_no_copy` changes only the error
+that readers get and the advice of `doctor`: a copy that appears later is still used.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +35,7 @@ BACKOFF_S_MAX: Final = 30.0
 CLEANER_POLL_S: Final = 0.05
 REPAIRS_AT_ONCE_MAX: Final = 2  # Each writes a whole segment.
 # Two replicas that are both damaged need some attempts until each has opened what the other needs.
-ATTEMPTS_UNTIL_LOST: Final = 4
+ATTEMPTS_UNTIL_NO_COPY: Final = 4
 
 logger = logging.getLogger(__name__)
 
@@ -44,6 +48,7 @@ class Healing:
     failure_count: int = 0  # Attempts in a row that have changed nothing.
     accepted: tuple[range, ...] = ()  # The offsets whose loss the operator has accepted, in order.
     due: asyncio.Event = field(default_factory=asyncio.Event)  # The next attempt begins at once.
+    # This is set after an attempt that has begun since the last `wake`, and when the repair ends.
     attempted: asyncio.Event = field(default_factory=asyncio.Event)
 
 
@@ -69,7 +74,7 @@ class Healer:
         self._reads = reads
         self._controller = controller
         self._history = history
-        self._places = asyncio.Semaphore(REPAIRS_AT_ONCE_MAX)
+        self._repair_slots = asyncio.Semaphore(REPAIRS_AT_ONCE_MAX)
         self._background = BackgroundTasks()
         self._is_closed = False
 
@@ -96,7 +101,7 @@ class Healer:
             partition = self._hosted.by_name.get(name)
             while partition is not None and (healing := self.healings.get(partition)) is not None:
                 await healing.attempted.wait()
-                if healing.failure_count >= ATTEMPTS_UNTIL_LOST or partition.log.damage.has_no_copy:
+                if healing.failure_count >= ATTEMPTS_UNTIL_NO_COPY or partition.log.damage.has_no_copy:
                     break
                 healing.attempted.clear()
 
@@ -118,12 +123,12 @@ class Healer:
     async def _attempt_until_whole(self, partition: Partition, healing: Healing) -> None:
         while self._hosted.by_name.get(partition.name) is partition:
             healing.due.clear()
-            async with self._places:
+            async with self._repair_slots:
                 await self._attempt(partition, healing)
             await self._history.save()
             if not partition.log.damage and partition.log.damage.is_saved:
                 return
-            if not healing.due.is_set():
+            if not healing.due.is_set():  # Otherwise a caller waits for an attempt after its `wake`.
                 healing.attempted.set()
             backoff_s = min(BACKOFF_S_MIN * 2 ** min(healing.failure_count, 10), BACKOFF_S_MAX)
             with contextlib.suppress(TimeoutError):
@@ -132,12 +137,13 @@ class Healer:
 
     async def _attempt(self, partition: Partition, healing: Healing) -> None:
         log = partition.log
-        while self._cleaner.current is log:  # noqa: ASYNC110  It gives up its round when it sees the damage.
+        # The cleaner also replaces segments. It ends its round when it sees the damage.
+        while self._cleaner.current is log:  # noqa: ASYNC110
             await asyncio.sleep(CLEANER_POLL_S)
         directory = self._logs.directory_of(partition.name)
         state = self._hosted.image.partition(partition.name)
         if directory is None or state is None or directory.logs[partition.name] is not log:
-            return
+            return  # The replica was removed, or has moved to another disk.
         if partition.leading is not None and len(state.isr) == 1:
             log.damage.end_outdated()  # It was elected although it is old, so its records are the partition's now.
 
@@ -151,19 +157,21 @@ class Healer:
             segments=SegmentRepairs(log, self._environment.files, self._environment.clock),
             copies=copies,
             history=self._history,
-            on_confirmed=HandOver(partition, self._hosted, self._reads, self._controller).once,
+            hand_over=HandOver(partition, self._hosted, self._reads, self._controller).once,
             is_caught_up=self._hosted.node_id in state.isr or state.leader == NO_NODE,
             accepted=accepted,
         )
         obstacles = await self._run(repair)
-        if accepted and (not obstacles or healing.failure_count >= ATTEMPTS_UNTIL_LOST):
+        if accepted and (not obstacles or healing.failure_count >= ATTEMPTS_UNTIL_NO_COPY):
             healing.accepted = ()  # The request is over: it has succeeded, or is reported as failed.
-        self._note_result(partition, healing, [*obstacles, *copies.obstacles.values()], has_changed=log.damage.ranges != before)
-        if log.damage.ranges != before:
+        obstacles += copies.obstacles.values()
+        has_changed = log.damage.ranges != before
+        self._note_result(partition, healing, obstacles, has_changed=has_changed)
+        if has_changed:
             partition.wake_everybody()
 
     async def _run(self, repair: LogRepair) -> list[str]:
-        """Return why the attempt has ended early."""
+        """Make the attempt. Return why it has ended early, or an empty list."""
         try:
             await repair.run()
         except (RepairPostponed, CorruptMessage, EndsEarly) as error:
@@ -174,14 +182,17 @@ class Healer:
         return []
 
     def _note_result(self, partition: Partition, healing: Healing, obstacles: list[str], *, has_changed: bool) -> None:
+        """Count the attempt, and decide whether all replicas lack the records."""
         log = partition.log
         healing.failure_count = 0 if has_changed else healing.failure_count + 1
         healing.obstacle = "; ".join(obstacles)
         state = self._hosted.image.partition(partition.name)
         is_alone = state is not None and len(state.replicas) == 1
         is_confirmed = bool(log.damage.ranges) and all(found.is_confirmed for found in log.damage.ranges)
+        has_tried_enough = is_alone or healing.failure_count >= ATTEMPTS_UNTIL_NO_COPY
         had_no_copy = log.damage.has_no_copy
-        log.damage.has_no_copy = is_confirmed and not obstacles and (is_alone or healing.failure_count >= ATTEMPTS_UNTIL_LOST)
+        # An obstacle means that some replica, or the archive, has not said what it has.
+        log.damage.has_no_copy = is_confirmed and has_tried_enough and not obstacles
         if log.damage.has_no_copy and not had_no_copy:
             offsets = ", ".join(f"{found.start_offset} to {found.end_offset - 1}" for found in log.damage.ranges)
             logger.error("%s: no intact copy of offsets %s was found, so readers stop there. Run `raftlog doctor`", partition.name, offsets)

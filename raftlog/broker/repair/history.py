@@ -1,6 +1,7 @@
 """`raftlog-scrub.json`: when a log directory was checked, how far the running scrub is, and what was repaired.
 
-Nothing depends on the file. If it is missing or damaged, a scrub begins soon.
+No record depends on the file. If it is missing or damaged, a scrub begins soon. A kept file then
+expires by its own age, and not by the last repair of its log.
 """
 
 from __future__ import annotations

@@ -3,9 +3,17 @@
 1. Each suspected segment is inspected. An intact one is opened again.
 2. A damaged one is written again with its intact batches. The others come from other copies.
 3. A compacted log takes no single ranges: replicas compact differently, so a mix could bring back a
-   deleted key. It is copied whole, from one replica that has no damage.
-4. If the producers and transactions may be wrong, they are read again before a repaired segment is
-   opened. While the log still lacks batches, that is repeated after their repair.
+   deleted key. It is copied whole, from one replica that has no damage. So is a doubtful log.
+4. What is still closed is given up, if the operator has accepted the loss of exactly those offsets.
+
+If the producers and aborted transactions may be wrong, a completely repaired segment is opened only
+after a replay. A replay is final only if no batch is missing, so it is repeated after the last
+repair. A segment that still lacks batches is opened around them without a replay: one of them may
+be a transaction marker, and a replay would forget its outcome.
+
+An attempt may end at any `await`, by an error or a crash. That is safe because offsets are opened
+only after their segment is on disk. The next attempt begins again with step 1.
+`storage/damage/__init__.py` explains the terms.
 """
 
 from __future__ import annotations
@@ -21,6 +29,7 @@ from raftlog.broker.repair.lost_markers import LostMarkers
 from raftlog.broker.repair.other_copies import OtherCopies
 from raftlog.broker.replication.partition import Partition
 from raftlog.core.log.placeholders import Placeholder
+from raftlog.ids import NodeId
 from raftlog.protocol.scrub_report import Outcome
 from raftlog.storage.checkpoints import LEADER_EPOCHS
 from raftlog.storage.damage.inspection import ABORTED_REASON, MISSING_REASON, Inspection
@@ -48,10 +57,10 @@ class LogRepair:
     segments: SegmentRepairs
     copies: OtherCopies
     history: ScrubHistory
-    on_confirmed: Callable[[], Awaitable[None]]  # The damage is real: a leader hands over.
+    hand_over: Callable[[], Awaitable[None]]  # Lets another replica lead, if this one does.
     is_caught_up: bool  # The replica is in the ISR, or the partition has no leader to catch up with.
     accepted: tuple[range, ...] = ()  # The offsets whose loss the operator has accepted, in order.
-    _unreplayed: list[range] = field(default_factory=list)  # Intact offsets that stay closed until the replay.
+    _waiting_for_replay: list[range] = field(default_factory=list)  # Repaired, and still closed.
 
     async def run(self) -> None:
         log = self.log
@@ -62,14 +71,14 @@ class LogRepair:
         await log.save_damage()
 
         if log.damage.ranges and self._needs_whole_copy:
-            await self.on_confirmed()
+            await self.hand_over()
             await self._copy_whole()
         if log.damage.ranges and self.accepted:
-            await self._accept_rest()
+            await self._give_up_rest()
 
         if not log.damage.ranges:
             await self._replay()
-            self._end_replay()
+            self._forget_replay_if_whole()
         await log.save_damage()
 
     @property
@@ -89,48 +98,62 @@ class LogRepair:
     async def _repair_segment(self, segment: Segment) -> None:
         log = self.log
         offsets = log.offsets_of(segment)  # Before the inspection: it does not see later appends.
-        found = await log.inspect(segment)
-        if found is None:
-            raise RepairPostponed("the log has changed")
+        found = await self._inspect(segment)
+        # An earlier attempt may have found the damage, and have left only placeholders.
         reason = found.problem or log.damage.confirmed_reason(offsets)
 
-        if found.is_layout_wrong:  # Some batch has a wrong offset, and nothing says which.
-            log.damage.doubt(offsets, found.problem or "")
+        if found.is_layout_wrong:
+            # Some batch has a wrong offset, and nothing says which. Only a whole copy repairs that.
+            log.damage.doubt(offsets, found.reason)
             log.damage.replace(offsets, ())
             return
         if found.is_old_format and not self._is_accepted(offsets):
             log.damage.confirm(offsets, found.reason)
             raise RepairPostponed(f"{segment.path()} is left as it is")
+
         missing = found.missing
         if found.problem is not None:
             log.damage.confirm(offsets, found.problem)
         if found.problem is not None or missing:
-            await self.on_confirmed()
-        if found.problem is not None or await self._has_copy(missing):
+            await self.hand_over()
+        # A segment that only has placeholders is not written again while nothing can replace them.
+        if found.problem is not None or await self._can_replace_any(missing):
             await self.segments.close_segment(segment)
             offsets = log.offsets_of(segment)  # With the records that have come since the inspection.
             missing = await self._rewrite(segment, found)
-        if found.problem is None and found.are_epochs_wrong:
-            await self._rebuild_epochs()
-        if found.problem is None and found.is_aborted_wrong:
-            self._rebuild_aborted(segment)
+        if found.problem is None:  # An inspection that has ended early says nothing about other files.
+            await self._rebuild_derived(segment, found)
 
-        replay_offset = log.damage.replay_offset
-        if not missing and replay_offset is not None and replay_offset < offsets.stop:
-            self._unreplayed.append(offsets)  # Its index of aborted transactions may be wrong.
-        else:
-            log.damage.replace(offsets, [self._missing_range(each, found) for each in missing])
-        log.damage.keep_within(range(log.log_start_offset, log.log_end_offset))
+        self._open_intact(offsets, [self._missing_range(each, found) for each in missing])
         if reason and not missing:
-            self._report("repaired", segment.base_offset, offsets, reason)
+            self._report("repaired", offsets, reason)
+
+    async def _inspect(self, segment: Segment) -> Inspection:
+        found = await self.log.inspect(segment)
+        if found is None:
+            raise RepairPostponed("the log has changed")
+        return found
+
+    def _open_intact(self, offsets: range, missing: list[DamagedRange]) -> None:
+        """Open the offsets of a segment, except the missing ones, now or after the replay."""
+        log = self.log
+        replay_offset = log.damage.replay_offset
+        needs_replay = replay_offset is not None and replay_offset < offsets.stop
+        if needs_replay and not missing:
+            self._waiting_for_replay.append(offsets)  # Its index of aborted transactions may be wrong.
+        else:
+            log.damage.replace(offsets, missing)
+        log.damage.keep_within(range(log.log_start_offset, log.log_end_offset))
 
     def _missing_range(self, offsets: range, found: Inspection) -> DamagedRange:
-        """An inspection ends at the first damage, so its problem does not explain other ranges."""
+        """Return missing offsets with their reason."""
+        # An inspection ends at the first damage, so its problem does not explain later ranges.
         is_other = found.problem_offset is not None and found.problem_offset not in offsets
         reason = None if is_other else self.log.damage.confirmed_reason(offsets)
         return DamagedRange(start_offset=offsets.start, end_offset=offsets.stop, reason=reason or MISSING_REASON, is_confirmed=True)
 
-    async def _has_copy(self, missing: list[range]) -> bool:
+    async def _can_replace_any(self, missing: list[range]) -> bool:
+        """True if another copy has some of these offsets, or if a range was deleted meanwhile."""
         if self._needs_whole_copy:
             return False
         for offsets in missing:
@@ -140,7 +163,7 @@ class LogRepair:
         return False
 
     async def _rewrite(self, segment: Segment, found: Inspection) -> list[range]:
-        """Return the offsets that are still missing."""
+        """Write the segment again, and return the offsets that are still missing."""
         is_accepted = self._is_accepted(self.log.offsets_of(segment))
         how = Replacement(
             copies=_no_copies if self._needs_whole_copy else self.copies.pieces,
@@ -150,6 +173,12 @@ class LogRepair:
         )
         return await self.segments.replace(segment, how)
 
+    async def _rebuild_derived(self, segment: Segment, found: Inspection) -> None:
+        if found.are_epochs_wrong:
+            await self._rebuild_epochs()
+        if found.is_aborted_wrong:
+            self._rebuild_aborted(segment)
+
     async def _rebuild_epochs(self) -> None:
         if await self.log.rebuild_epochs():
             await self.log.flush()
@@ -157,48 +186,67 @@ class LogRepair:
             self.history.note_repair(self.directory, "rebuilt", path=path, reason="it did not match the batches", name=self.partition.name)
 
     def _rebuild_aborted(self, segment: Segment) -> None:
-        self.log.damage.replay_from(segment.base_offset)
+        self.log.damage.replay_from(segment.base_offset)  # The replay writes the index.
         path = segment.path(ABORTED_INDEX_SUFFIX)
         self.history.note_repair(self.directory, "rebuilt", path=path, reason=ABORTED_REASON, name=self.partition.name)
 
     # --- the whole log ---
 
     async def _copy_whole(self) -> None:
+        """Replace all segments with the batches of one other replica, if one is whole."""
+        log = self.log
+        source_id = await self._choose_source()
+        if source_id is None:
+            return
+
+        # New records go to a new segment, which is not replaced.
+        self._require_damage()
+        reason = log.damage.ranges[0].reason
+        log.roll()
+        offsets = range(log.log_start_offset, log.segments.active.base_offset)
+        await self._wait_until_committed(offsets.stop)  # The source sends only committed records.
+
+        # Until the last segment is replaced, the log is a mix of two replicas.
+        log.damage.doubt(offsets, COPYING_REASON)
+        await self._replace_segments(offsets, source_id)
+
+        await self._replay()
+        log.damage.replace(offsets, ())
+        log.damage.end_doubt()
+        self._forget_replay_if_whole()
+        log.purge_count += 1  # Coordinators that have read a part of the old log begin again.
+        await self.directory.forget_cleaned(self.partition.name)  # The source may be compacted less.
+        self._report("repaired", offsets, f"{reason}; the log was copied from broker {source_id}")
+
+    async def _choose_source(self) -> NodeId | None:
+        """Return a replica that can send all committed and all damaged offsets, or None."""
         log = self.log
         if not self.is_caught_up:
             # The leader may have removed a tombstone that this replica has not fetched yet.
             raise RepairPostponed("the replica has to catch up with its leader first")
         self._require_damage()
-        damage_end = max(found.end_offset for found in log.damage.ranges)
-        source = await self.copies.whole_replica(range(log.log_start_offset, max(damage_end, self.partition.high_watermark)))
-        if source is None:
-            return
+        damage_end_offset = max(found.end_offset for found in log.damage.ranges)
+        end_offset = max(damage_end_offset, self.partition.high_watermark)
+        return await self.copies.whole_replica(range(log.log_start_offset, end_offset))
 
-        self._require_damage()
-        reason = log.damage.ranges[0].reason
-        log.roll()
-        offsets = range(log.log_start_offset, log.segments.active.base_offset)
-        await self._wait_until_committed(offsets.stop)
-        # Until the last segment is replaced, the log is a mix of two replicas.
-        log.damage.doubt(offsets, COPYING_REASON)
-        how = Replacement(copies=self.copies.only_from(source).pieces, is_copied_whole=True, unfound=Placeholder.LOST, keeps_original=False)
+    async def _replace_segments(self, offsets: range, source_id: NodeId) -> None:
+        log = self.log
+        how = Replacement(
+            copies=self.copies.only_from(source_id).pieces,
+            is_copied_whole=True,
+            # The source may lack only offsets that were given up, and that this log lacks, too.
+            unfound=Placeholder.LOST,
+            keeps_original=False,  # Step 2 has kept the damaged files.
+        )
         offset = offsets.start
         while offset < offsets.stop:
             segment = log.segments.holding(offset)
             await self.segments.close_segment(segment)
             await self.segments.replace(segment, how)
-            offset = log.offsets_of(log.segments.holding(offset)).stop
-
-        await self._replay()
-        log.damage.replace(offsets, ())
-        log.damage.end_doubt()
-        self._end_replay()
-        log.purge_count += 1  # Coordinators that have read a part of the old log begin again.
-        await self.directory.forget_cleaned(self.partition.name)
-        self._report("repaired", offsets.start, offsets, f"{reason}; the log was copied from broker {source}")
+            offset = log.offsets_of(log.segments.holding(offset)).stop  # The new one may end earlier.
 
     def _require_damage(self) -> None:
-        """While another broker was asked, the damaged offsets or the whole log may have been deleted."""
+        """Raise RepairPostponed if the damaged offsets or the log were deleted during an `await`."""
         if not self.log.damage.ranges or self.log.segments.is_abandoned:
             raise RepairPostponed("the log has changed")
 
@@ -209,40 +257,44 @@ class LogRepair:
             await asyncio.sleep(COMMIT_POLL_S)
         raise RepairPostponed(f"the records up to offset {offset} are not committed yet")
 
-    async def _accept_rest(self) -> None:
+    # --- accepting a loss ---
+
+    async def _give_up_rest(self) -> None:
         """Open what no copy has repaired. Missing offsets stay without records, and doubtful ones keep theirs."""
         log = self.log
         given_up = log.damage.ranges
         if not all(self._is_accepted(damaged.offsets) for damaged in given_up):
             raise RepairPostponed("more damage was found, and another replica may have those records")
+
         markers = LostMarkers(log)
         for segment in log.segments.from_offset(0):
             offsets = log.offsets_of(segment)
             if not any(found.overlaps(offsets) for found in given_up):
                 continue
-            found = await log.inspect(segment)
-            if found is None:
-                raise RepairPostponed("the log has changed")
+            found = await self._inspect(segment)
             if found.problem is not None or found.missing:
                 how = Replacement(copies=markers.pieces, unfound=Placeholder.LOST, keeps_original=found.problem is not None)
                 await self.segments.close_segment(segment)
                 await self.segments.replace(segment, how)
-            self._unreplayed.append(offsets)
+            self._waiting_for_replay.append(offsets)
+
         await self._open_after_replay()
         log.damage.end_doubt()
-        self._end_replay()
+        self._forget_replay_if_whole()
         for lost in given_up:
-            self._report("lost", lost.start_offset, lost.offsets, lost.reason)
+            self._report("lost", lost.offsets, lost.reason)
+
+    # --- the replay ---
 
     async def _open_after_replay(self) -> None:
-        if not self._unreplayed:
+        if not self._waiting_for_replay:
             return
         await self._replay()
-        while self._unreplayed:
-            self.log.damage.replace(self._unreplayed.pop(), ())
-        self._end_replay()
+        while self._waiting_for_replay:
+            self.log.damage.replace(self._waiting_for_replay.pop(), ())
+        self._forget_replay_if_whole()
 
-    def _end_replay(self) -> None:
+    def _forget_replay_if_whole(self) -> None:
         """A replay is final only if the log is whole: a missing batch may be the marker of a transaction."""
         if not self.log.damage.ranges:
             self.log.damage.replay_offset = None
@@ -254,13 +306,14 @@ class LogRepair:
         if not await log.replay_from(log.damage.replay_offset):
             raise RepairPostponed("the log has changed")
 
-    def _report(self, outcome: Outcome, offset: int, offsets: range, reason: str) -> None:
-        path = self.log.segments.holding(offset).path()
+    def _report(self, outcome: Outcome, offsets: range, reason: str) -> None:
+        path = self.log.segments.holding(offsets.start).path()
         verb = "are repaired" if outcome == "repaired" else "are given up, at the operator's request"
         logger.warning("%s: offsets %d to %d %s: %s", self.partition.name, offsets.start, offsets.stop - 1, verb, reason)
         self.history.note_repair(self.directory, outcome, path=path, reason=reason, name=self.partition.name, offsets=offsets)
 
 
 async def _no_copies(offsets: range) -> AsyncIterator[Piece]:
+    """Report all offsets as not found, without asking another replica."""
     if offsets:
         yield offsets

@@ -1,4 +1,14 @@
-"""Answers another replica that wants intact batches of this one, or wants them checked (RaftlogReadReplica)."""
+"""Answers another replica that wants intact batches of this one, or wants them checked (RaftlogReadReplica).
+
+The error code tells the other replica whether a copy may still exist here:
+
+offset_out_of_range     This replica does not have the offsets.
+kafka_storage_error     They are closed here, and this replica still looks for a copy itself.
+corrupt_message         They have no copy. If this log is whole, the operator has given them up.
+offset_not_available    They are not known to be committed, or the log has changed. Ask again.
+
+With an error, `next_offset` is the first offset that this replica may have again.
+"""
 
 from __future__ import annotations
 
@@ -75,7 +85,7 @@ async def _read(partition: Partition, offsets: range, high_watermark: Offset) ->
     rewind_count = partition.rewind_count
     end_offset = min(high_watermark, log.log_end_offset)
     batches = await log.read_checked(offsets.start, size_bytes_max=READ_BYTES, end_offset=end_offset, minimum_one_batch=True)
-    if partition.rewind_count != rewind_count:
+    if partition.rewind_count != rewind_count:  # The log was truncated during the read.
         return offsets.start, b""
     next_offset = offsets.start
     size_bytes = 0

@@ -71,7 +71,7 @@ class Scrubber:
         self.total_bytes = 0
         self.read_bytes = 0  # Since this process started.
         self.is_running = False
-        self.finished_number = 0
+        self.finished_number = 0  # How many requested scrubs are done.
         self.check_node_files: Callable[[], Awaitable[Iterable[DamagedFile]]] | None = None  # The metadata log and the identity files.
         self.unrepaired_files: tuple[DamagedFile, ...] = ()  # Of these, in the last scrub.
         self._files = environment.files
@@ -152,21 +152,23 @@ class Scrubber:
     # --- one scrub ---
 
     async def _scrub(self, directories: list[LogDirectory], selection: Selection) -> None:
-        """Check, and wait for the repairs."""
+        """Check the selected logs. A requested scrub also waits for their repairs."""
+        is_complete = selection == Selection()  # Only such a scrub counts as a check of the disk.
         names = {directory: sorted(name for name in directory.logs if selection.has(name)) for directory in directories}
         self.checked_bytes = 0
         self.total_bytes = await self._size_of(names)
         for directory in directories:
             await self._scrub_logs(directory, names[directory])
-            if selection == Selection() and directory.failure is None:
+            if is_complete and directory.failure is None:
                 await self._scrub_directory_files(directory)
-        if selection == Selection():
+        if is_complete:
             await self._scrub_node_files()
 
         if not self._is_regular:
             await self._healer.settled([name for directory in directories for name in names[directory]])
-        for directory in directories if selection == Selection() else ():
-            self._history.note_checked(directory)
+        if is_complete:
+            for directory in directories:
+                self._history.note_checked(directory)
         self.checked_bytes = self.total_bytes
         await self._history.save()
 
@@ -180,7 +182,9 @@ class Scrubber:
         return size_bytes
 
     async def _scrub_logs(self, directory: LogDirectory, names: list[TopicPartition]) -> None:
-        position = (self._history.of(directory).position if self._is_regular else None) or ScrubPosition()
+        position = ScrubPosition()
+        if self._is_regular:  # It continues where it was interrupted.
+            position = self._history.of(directory).position or position
         for name in names:
             partition = self._hosted.by_name.get(name)
             if partition is None or directory.logs.get(name) is not partition.log:
@@ -222,7 +226,7 @@ class Scrubber:
         found = await log.inspect(segment, pace=self._pace)
         if found is None:
             return not segment.is_removed
-        if log.is_news(found):
+        if log.is_new_damage(found):
             log.suspect(segment.base_offset, found.reason, is_confirmed=found.problem is not None)
             return True
         try:
@@ -285,7 +289,10 @@ class Scrubber:
     # --- damaged files that were kept ---
 
     async def _delete_kept_files(self) -> None:
-        """They stay as long as their log is not whole: they may have the last bytes of its records."""
+        """Delete the damaged files whose log was last repaired more than `KEPT_MS` ago.
+
+        They stay as long as their log is not whole: they may have the last bytes of its records.
+        """
         before_ms = self._clock.trusted_wall_ms() - KEPT_MS
         for directory in self._logs.online:
             for log in [log for log in directory.logs.values() if log.damage.kept_names]:

@@ -77,7 +77,7 @@ class Healing:
                 self._written_ms = max(self._written_ms, modified_ms)
         state = yield from survey(self._files, self._directory)
         self.is_kafkas = state.is_kafkas
-        if UNFINISHED_LOG in names:
+        if UNFINISHED_LOG in names:  # An earlier start has ended in the middle of `_set_aside`.
             self._set_aside(state)
         elif not state.losses:
             self._repair(state.repairs)
@@ -95,6 +95,7 @@ class Healing:
             )
 
     def _repair(self, repairs: list[Repair]) -> None:
+        """Keep each damaged file, write its replacement, and only then remove an old name."""
         for repair in repairs:
             path = repair.damage.path
             self._keep(path, self._folder_for_files)
@@ -107,7 +108,10 @@ class Healing:
             self.found.append(repaired(path, repair.damage.reason))
 
     def _now_ms(self) -> int:
-        """No other machine has checked the clock yet. If it is behind, kept files would expire early."""
+        """Return the time for the names of kept files. It is never before the log's last write.
+
+        No other machine has checked the clock yet. If it is behind, those files would expire early.
+        """
         return max(self._wall_ms(), self._written_ms)
 
     def _folder_for_files(self) -> str:

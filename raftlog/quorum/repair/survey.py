@@ -1,6 +1,13 @@
 """Checks all files of a metadata log, and says what can be repaired from them. It changes nothing.
 
 A start, `raftlog doctor` and `raftlog quorum recover` all use it, so they agree on what is damage.
+
+The main question is whether the voter has lost something that it may have acknowledged:
+
+1. The *anchor* is the latest snapshot that is whole. The log can be read from there to `end_offset`.
+2. `synced_offset` is how far the log was on disk, by any sign that is left of it.
+3. If the log can't be read that far, entries are lost. Unreadable bytes after that offset are a
+   torn write: the voter syncs before it acknowledges, so nobody relies on them.
 """
 
 from __future__ import annotations
@@ -66,7 +73,7 @@ class Survey:
         self.log = CheckedLog((), is_kafkas=False, end_offset=0)
         self.entries: list[ScannedBatch] = []  # Those that follow the anchor without a gap.
         self.synced_offset: Offset = 0  # The log was on disk up to here.
-        self._noted_offset: Offset = 0  # The same, by the mark and the state file alone.
+        self._recorded_offset: Offset = 0  # The same, by the mark and the state file alone.
         self._has_torn_mark = False
 
     @property
@@ -117,6 +124,7 @@ class Survey:
         # The mark comes first. A running node moves it last, so the other files are not older.
         self._read_mark()
         self._read_vote()
+        self._read_identity()
         yield from self._read_snapshots(is_thorough=is_thorough)
         self.log = yield from check_log(
             self._files,
@@ -160,11 +168,14 @@ class Survey:
             self.state = state
             self.synced_offset = state.synced_offset
             if not state.has_checksum:
+                # Apache Kafka or an earlier release has run since, and has not moved the mark.
                 self.mark = None
         elif state.reason != MISSING:
             self.lost_votes.append(state)
         if self.mark is not None:
             self.synced_offset = max(self.synced_offset, self.mark.end_offset)
+
+    def _read_identity(self) -> None:
         own = self._parse(identity.FILE, StoredIdentity.parse)
         if not isinstance(own, DamagedFile):
             self.identity = own
@@ -218,6 +229,7 @@ class Survey:
     # --- judging ------------------------------------------------------------------------------------------------------
 
     def _judge_vote(self) -> None:
+        """Note a lost vote if `quorum-state` is missing, or is older than the mark or the log."""
         path = f"{self.directory}/{STATE_FILE}"
         state, mark = self.state, self.mark
         if state is None:
@@ -225,29 +237,36 @@ class Survey:
             if has_taken_part and all(damage.path != path for damage in self.lost_votes):
                 self.lost_votes.append(DamagedFile(path, MISSING))
             return
-        known = (state.term, state.voted_for is not None)
+        known = (state.term, state.voted_for is not None)  # This pair only grows in a voter's life.
         is_behind_mark = mark is not None and known < (mark.term, mark.has_voted)
         if is_behind_mark or (self.entries and state.term < self.last_epoch):
             self.lost_votes.append(DamagedFile(path, "it is an older version"))
 
     def _judge_log(self) -> None:
+        """Note either that entries are lost, or how the segments can be repaired."""
         batches = list(self.log.batches)
-        latest = max(self.snapshots, default=self.anchor)
+        latest = max(self.snapshots, default=self.anchor)  # It may be damaged.
         if latest == self.anchor and _contradicts(batches, self.anchor):
             return  # The node died after it had received this snapshot. The journal drops the log.
         self.entries = _following(batches, self.anchor.end_offset)
-        self._noted_offset = self.synced_offset
-        self.synced_offset = max(self.synced_offset, latest.end_offset)
-        if self.log.segments:  # A segment is synced before the next one begins.
-            self.synced_offset = max(self.synced_offset, self.log.segments[-1].base_offset)
-        if self.mark is None and not self._has_torn_mark:
-            # Without a mark, an intact batch behind damage is the only sign that it was synced.
-            self.synced_offset = max(self.synced_offset, self.log.end_offset)
+        self._recorded_offset = self.synced_offset
+        self.synced_offset = self._highest_synced_offset(latest)
         if self.end_offset < self.synced_offset or _contradicts(batches, latest) or self._has_unreadable_end():
             self.lost_entries = self._cause_of_loss(latest)
+            # A damaged snapshot must not be dropped now: the log can't replace it.
             self.repairs = [each for each in self.repairs if not each.damage.path.endswith(SUFFIX)]
         else:
             self._repair_segments([*_leading_to(batches, self.anchor.end_offset), *self.entries])
+
+    def _highest_synced_offset(self, latest: SnapshotId) -> Offset:
+        """Return how far the log was on disk, by all signs of a sync."""
+        offsets = [self._recorded_offset, latest.end_offset]
+        if self.log.segments:  # A segment is synced before the next one begins.
+            offsets.append(self.log.segments[-1].base_offset)
+        if self.mark is None and not self._has_torn_mark:
+            # Without a mark, an intact batch behind damage is the only sign that it was synced.
+            offsets.append(self.log.end_offset)
+        return max(offsets)
 
     def _has_unreadable_end(self) -> bool:
         """True if the disk can't read a part of the last segment, which may have had entries."""
@@ -281,7 +300,7 @@ class Survey:
     def _is_behind_snapshot(self) -> bool:
         """True if the log is intact, and the node died after it had received a later snapshot."""
         segments = self.log.segments
-        if not segments or self.log.end_offset < self._noted_offset:
+        if not segments or self.log.end_offset < self._recorded_offset:
             return False
         return all(_flaw_in(each, each.batches, may_be_torn=each is segments[-1]) is None for each in segments)
 

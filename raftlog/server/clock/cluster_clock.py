@@ -3,8 +3,15 @@
 - `wall_ms` is for the timestamps that the node writes. If machines disagree, it is the later time.
 - `trusted_wall_ms` is for deleting by age. If machines disagree, it is the earlier time.
 
-Both are kept as *leads* over the monotonic clock. So the cluster's time continues while the node
-hears nothing from the others, whatever happens to the machine's wall clock.
+Both are kept as *leads*: a lead is a wall time minus the monotonic clock. So the cluster's time
+continues while the node hears nothing from the others, whatever happens to its own wall clock.
+
+Two rules protect data, one after the other:
+
+1. The vote replaces the clock of a machine that differs from the majority.
+2. `JumpDelay` lets `trusted_wall_ms` follow a jump ahead only after one to two hours. That covers
+   clusters without a majority. The time between two runs of a node counts as such a jump, until a
+   majority confirms the time, or `accept_short_stop` finds the stop short.
 """
 
 from __future__ import annotations
@@ -44,10 +51,10 @@ class ClusterClock(Clock):
         self.on_jump: Callable[[], None] = lambda: None  # Called when the machine's clock was set.
         self._agreement: Agreement | None = None
         self._machine_count = 1
-        self._is_start_settled = False
+        self._is_start_settled = False  # True once the time since the last run is trusted.
         self._machine_lead_ms = machine.wall_ms() - machine.monotonic_ms()
-        self._correction_ms = 0
-        self._checked_ms: int | None = None
+        self._correction_ms = 0  # What `wall_ms` adds to the machine's clock.
+        self._checked_ms: int | None = None  # The machine's time at the last `_correct`.
 
     def monotonic_ms(self) -> int:
         return self._machine.monotonic_ms()
@@ -90,6 +97,7 @@ class ClusterClock(Clock):
         return self._expiry_lead_ms(now_ms) - self._followed_delay(now_ms).trusted_lead_ms
 
     def _followed_delay(self, now_ms: int) -> JumpDelay:
+        """Give the delay one more reading of the clock, and return it."""
         lead_ms = self._expiry_lead_ms(now_ms)
         is_unheard = self._agreement is None and self._machine_count >= MACHINES_TO_OUTVOTE
         period_ms = UNHEARD_TRUSTED_AFTER_MS if is_unheard else TRUSTED_AFTER_MS
@@ -98,6 +106,7 @@ class ClusterClock(Clock):
         return self._delay
 
     def _expiry_lead_ms(self, now_ms: int) -> int:
+        """Return the lead that deletion by age follows: the earlier one, if machines disagree."""
         lead_ms = self.wall_ms() - now_ms
         if self._agreement is None:
             return lead_ms
@@ -132,7 +141,7 @@ class ClusterClock(Clock):
         if not self._is_start_settled:
             self._is_start_settled = True
             self._delay = None
-            self.trusted_wall_ms()
+            self._followed_delay(self.monotonic_ms())  # The next delay begins from the present time.
 
     # --- the other machines ---
 
@@ -158,10 +167,12 @@ class ClusterClock(Clock):
         is_confirmed = has_majority and latest_ms - earliest_ms <= TOLERANCE_MS
         now_ms = self.monotonic_ms()
         if voter_count == 1:
-            # Its own vote tells a node nothing. In a small cluster it may stay the only one.
+            # Its own vote tells a node nothing, so it keeps what a majority has agreed on. With one
+            # or two machines, it may stay alone for good, so it returns to its own clock.
             if machine_count < MACHINES_TO_OUTVOTE:
                 self._agreement = None
         elif is_confirmed or not self.is_confirmed:
+            # A result without a majority never replaces one that had a majority.
             self._agreement = Agreement(earliest_ms - now_ms, latest_ms - now_ms, is_confirmed)
         self._correct(self.machine_ms())
         if is_confirmed and machine_count >= MACHINES_TO_OUTVOTE:

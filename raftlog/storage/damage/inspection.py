@@ -19,7 +19,7 @@ from raftlog.storage.segment_checksums import Layout, with_gap
 
 CHUNK_BYTES: Final = 1024 * 1024
 BATCHES_PER_SLICE: Final = 400  # Checked in one turn of the event loop, in about a millisecond.
-NEVER: Final = 2**63 - 1
+NEVER: Final = 2**63 - 1  # Larger than any offset, position or timestamp.
 MISSING_REASON: Final = "the records were damaged, and no other copy has replaced them yet"
 ABORTED_REASON: Final = "the index of aborted transactions does not match the segment"
 
@@ -50,7 +50,11 @@ class SegmentIndexes:
 
 @dataclass(kw_only=True)
 class Inspection:
-    """The result for one segment. Only `problem` counts if there is one."""
+    """The result for one segment.
+
+    An inspection ends at the first `problem`. Then `missing`, the gaps and the results for the
+    indexes and epochs are incomplete.
+    """
 
     problem: str | None = None  # Why the batches are damaged.
     problem_offset: Offset | None = None  # The first offset after the intact batches. None for a read error.
@@ -118,7 +122,7 @@ class _Walk:
         self.next_offset = expected.base_offset
         self._epoch: LeaderEpoch | None = None  # The batches have it up to `_epoch_end`.
         self._epoch_end: Offset = 0
-        self._odd_epoch: BatchHeader | None = None  # The last batch, if the log has another epoch for it.
+        self._unexplained: BatchHeader | None = None  # The last batch, if the log has another epoch for it.
         self._indexes = _IndexCheck(indexes, self.result) if indexes is not None else None
 
     def feed(self, chunk: memoryview, *, left_bytes: int) -> int:
@@ -168,27 +172,32 @@ class _Walk:
         missing.append(offsets)
 
     def _check_epoch(self, header: BatchHeader) -> None:
-        """One batch with another epoch is damaged. Two in a row prove that the log's list is wrong."""
-        odd, self._odd_epoch = self._odd_epoch, None
+        """Compare a batch's leader epoch with the log's list of epochs.
+
+        A single batch that differs is damaged. Two in a row with the same epoch prove that the list
+        is wrong. So a batch that differs is judged only with the next one.
+        """
+        previous = self._unexplained
+        self._unexplained = None
         if self.result.are_epochs_wrong:
             return
-        if odd is not None:
-            if header.leader_epoch != odd.leader_epoch:
-                raise _wrong_epoch(odd)
+        if previous is not None:
+            if header.leader_epoch != previous.leader_epoch:
+                raise _wrong_epoch(previous)
             self.result.are_epochs_wrong = True
         elif has_known_epoch(header, self._expected.epochs):
             later_starts = self._expected.epochs.starts_between(header.last_offset, NEVER)
             self._epoch = header.leader_epoch
             self._epoch_end = later_starts[0] if later_starts else NEVER
         else:
-            self._odd_epoch = header
+            self._unexplained = header
             self._epoch = None
 
     def finish(self) -> None:
         """Check where the segment ends."""
         expected = self._expected
-        if self._odd_epoch is not None:
-            raise _wrong_epoch(self._odd_epoch)
+        if self._unexplained is not None:
+            raise _wrong_epoch(self._unexplained)
         if expected.is_end_known and self.next_offset > expected.end_offset:
             raise CorruptMessage(f"the last batch ends after offset {expected.end_offset - 1}")
         if expected.is_closed and self.next_offset < expected.end_offset:
@@ -196,8 +205,8 @@ class _Walk:
             if not self._may_end_early():
                 raise CorruptMessage(f"offsets {self.next_offset} to {expected.end_offset - 1} are missing")
         layout = expected.layout
-        is_same_size = layout is not None and layout.size_bytes == self.position
-        if is_same_size and layout is not None and layout.gaps_crc not in (None, self.result.gaps_crc):
+        # With another size, the layout is outdated: Apache Kafka may have compacted the segment.
+        if layout is not None and layout.size_bytes == self.position and layout.gaps_crc not in (None, self.result.gaps_crc):
             self.result.is_layout_wrong = True
             raise CorruptMessage("the offsets of the batches differ from their checksum")
         if self._indexes is not None:
@@ -209,7 +218,8 @@ class _Walk:
         if expected.layout is not None:
             return (expected.layout.size_bytes, expected.layout.end_offset) == (self.position, expected.end_offset)
         if self._indexes is not None and self._indexes.has_entries_left:
-            return False
+            return False  # The indexes name batches that the file no longer has.
+        # Without a layout, nothing proves the end. The gap is believed if Kafka can have made it.
         is_out_of_reach = expected.end_offset - expected.base_offset > RELATIVE_OFFSET_MAX
         return expected.may_be_compacted or self.result.has_gaps or is_out_of_reach
 

@@ -1,4 +1,13 @@
-"""Replaces a damaged segment while its log is opened, so that the intact batches behind the damage stay."""
+"""Replaces a damaged segment while its log is opened, so that the intact batches behind the damage stay.
+
+No other replica can be asked yet, so the damaged batches become placeholders, which the repair
+replaces later. The steps are in the order that a crash needs:
+
+1. The segment's offsets are closed, on disk. Readers can't pass a placeholder after a restart.
+2. The new segment is written and synced as `.cleaned`. A start removes such files.
+3. It is renamed to `.swap`. From here on, a start completes the replacement.
+4. The damaged file is renamed to `.damaged`, and the new one takes its name.
+"""
 
 from __future__ import annotations
 
@@ -66,6 +75,7 @@ class Mender:
             following = await batch_at(reader, segment.size_bytes, reader.size_bytes)
             if last is None or following is None or following.header.base_offset >= last.end_offset:
                 return False
+            # The batches overlap. The first flaw decides: a corrected batch, or missing offsets.
             async for piece in salvage(reader, expected, ends_early=True):
                 if isinstance(piece, range) or piece.is_corrected:
                     return isinstance(piece, Salvaged)

@@ -1,8 +1,9 @@
 """The offsets of one log that are closed to readers, because their records are damaged.
 
-`raftlog-damage.json` keeps them across a restart. The file exists only while there are some, and it
-is written before a damaged segment is replaced. It may name too much, but never too little: the
-repair inspects each segment that it names, and opens what is intact.
+`raftlog-damage.json` keeps them across a restart. The file exists only until the log is whole. It
+is written before a damaged segment is replaced, so it names each placeholder that readers must not
+pass. It may name more: the repair inspects each segment that it names, and opens what is intact.
+A crash may lose a suspicion that was not saved yet. The next check then meets that damage again.
 """
 
 from __future__ import annotations
@@ -75,9 +76,9 @@ class LogDamage:
         self.replay_offset: Offset | None = None
         self.has_no_copy = False  # All other replicas have answered, and none has the records.
         self.kept_names: tuple[str, ...] = ()  # The damaged files in the log's directory.
-        self.lost_start: range | None = None  # The first offsets of an only replica that the start has missed.
-        self.rebuilt: tuple[RebuiltFile, ...] = ()  # At the start. The repair reports them.
-        self.stored = NO_DAMAGE  # As on disk.
+        self.lost_start: range | None = None  # The only replica lacked these oldest offsets at the start.
+        self.rebuilt: tuple[RebuiltFile, ...] = ()  # The start has rebuilt these. They are reported later.
+        self.stored = NO_DAMAGE  # What the file has.
 
     def __bool__(self) -> bool:
         return bool(self.ranges) or self.replay_offset is not None
@@ -111,8 +112,8 @@ class LogDamage:
 
     def covers(self, offsets: range) -> bool:
         """True if all these offsets wait for an inspection or a repair already."""
-        checked = (found for found in self.ranges if not found.is_doubtful)
-        return any(found.start_offset <= offsets.start and offsets.stop <= found.end_offset for found in checked)
+        waiting = (found for found in self.ranges if not found.is_doubtful)
+        return any(found.start_offset <= offsets.start and offsets.stop <= found.end_offset for found in waiting)
 
     def needs_inspection(self, offsets: range) -> bool:
         return any(found.overlaps(offsets) and not found.is_doubtful for found in self.ranges)
@@ -140,12 +141,13 @@ class LogDamage:
             self._set((*self.ranges, found))
 
     def replace(self, offsets: range, found: Iterable[DamagedRange]) -> None:
-        """Put what an inspection of `offsets` has found in the place of what was suspected there."""
+        """Open `offsets`, and close `found` instead. Doubtful ranges stay as they are."""
         kept = [old for old in self.ranges if old.is_doubtful]
         for old in self.ranges:
             if not old.is_doubtful:
-                kept.append(old.within(range(offsets.start)))
-                kept.append(old.within(range(offsets.stop, OFFSET_MAX)))
+                before = old.within(range(offsets.start))
+                after = old.within(range(offsets.stop, OFFSET_MAX))
+                kept += (before, after)
         self._set((*kept, *found))
 
     def keep_within(self, offsets: range) -> None:
@@ -153,19 +155,23 @@ class LogDamage:
         self._set(found.within(offsets) for found in self.ranges)
 
     def end_doubt(self) -> None:
+        """Open all doubtful ranges, after a copy of the whole log or at the operator's request."""
         self._set(found for found in self.ranges if not found.is_doubtful)
 
     def end_outdated(self) -> None:
+        """Open the ranges that are doubtful only because the disk is an old copy."""
         self._set(found for found in self.ranges if not found.is_outdated)
 
     def replay_from(self, offset: Offset) -> None:
+        """Note that a replay is needed. The repair runs it, with `Log.replay_from`."""
         if self.replay_offset is None or offset < self.replay_offset:
             self.replay_offset = offset
 
     def _set(self, ranges: Iterable[DamagedRange]) -> None:
         filled = (found for found in ranges if found.start_offset < found.end_offset)
         self.ranges = tuple(sorted(filled, key=lambda found: found.start_offset))
-        self.has_no_copy = self.has_no_copy and bool(self.ranges)
+        if not self.ranges:
+            self.has_no_copy = False
 
     def load(self, directory: PartitionDirectory) -> None:
         """Read the file. If it is damaged itself, the whole log is inspected before it is read."""
@@ -201,6 +207,6 @@ class LogDamage:
 
 
 def kept_since_ms(kept_name: str) -> int:
-    """Return the wall time in the name of a damaged file, or OFFSET_MAX if it has none."""
+    """Return the wall time in the name of a damaged file, or OFFSET_MAX so that it never expires."""
     time_ms = kept_name.removesuffix(DAMAGED_SUFFIX).rpartition(".")[2]
     return int(time_ms) if time_ms.isdecimal() else OFFSET_MAX

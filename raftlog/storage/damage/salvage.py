@@ -54,14 +54,15 @@ class _Candidate(NamedTuple):
 async def salvage(reader: SegmentReader, expected: ExpectedSegment, *, ends_early: bool, position: int = 0) -> AsyncIterator[Salvaged | range]:
     """Yield the intact batches and the missing offsets of a segment from byte `position` on, in order.
 
-    `ends_early` is True if an inspection has found a valid gap before the next segment.
+    A gap counts as missing only if damaged bytes lie in it. Other gaps come from compaction.
+    With `ends_early`, the offsets after the last intact batch are not yielded.
     """
     next_offset = expected.base_offset
     is_after_damage = False
     previous: _Candidate | None = None
     async for candidate, following in _with_following(_candidates(reader, expected, position)):
         is_after_damage |= candidate.follows_damage
-        batch = _placed(candidate, following, next_offset, expected)
+        batch = _at_true_offset(candidate, following, next_offset, expected)
         if batch is None:
             is_after_damage = True
             continue
@@ -75,8 +76,12 @@ async def salvage(reader: SegmentReader, expected: ExpectedSegment, *, ends_earl
         yield range(next_offset, expected.end_offset)
 
 
-def _placed(candidate: _Candidate, following: _Candidate | None, next_offset: Offset, expected: ExpectedSegment) -> Salvaged | None:
-    """Return the batch with its true base offset, or None if that is not known."""
+def _at_true_offset(candidate: _Candidate, following: _Candidate | None, next_offset: Offset, expected: ExpectedSegment) -> Salvaged | None:
+    """Return the batch with its true base offset, or None if that is not known.
+
+    `next_offset` is the end of the previous intact batch. The CRC covers the number of offsets in
+    a batch. So if it exactly fills the space between its neighbours, it can only belong there.
+    """
     header = candidate.batch.header
     end_offset_max = expected.end_offset if expected.is_end_known else expected.base_offset + RELATIVE_OFFSET_MAX
     is_inside = next_offset <= header.base_offset and header.end_offset <= end_offset_max
@@ -90,7 +95,8 @@ def _placed(candidate: _Candidate, following: _Candidate | None, next_offset: Of
     if fills_the_space and not is_guess and following_offset <= end_offset_max:
         return _corrected(candidate.batch, header._replace(base_offset=next_offset))
 
-    # If the following batch is behind this one's predecessor, too, then that batch is the wrong one.
+    # The batch follows a gap. It is believed unless it overlaps the following one. An overlap does
+    # not count if the following batch even begins before `next_offset`: then that one is wrong.
     overlaps_following = following is not None and next_offset <= following_offset < header.end_offset
     return candidate.batch if is_inside and not overlaps_following else None
 
@@ -130,7 +136,7 @@ async def _candidates(reader: SegmentReader, expected: ExpectedSegment, position
         batch = await batch_at(reader, position, end)
         if batch is None:
             next_position = await _next_batch(reader, expected, position, end)
-            batch = await _reframed(reader, position, next_position)
+            batch = await _with_true_length(reader, position, next_position)
             if batch is None:
                 position = next_position
                 follows_damage = True
@@ -156,7 +162,7 @@ async def batch_at(reader: SegmentReader, position: int, end: int) -> Salvaged |
         return None
 
 
-async def _reframed(reader: SegmentReader, position: int, end: int) -> Salvaged | None:
+async def _with_true_length(reader: SegmentReader, position: int, end: int) -> Salvaged | None:
     """Return these bytes as one batch, if only its length or its magic byte is wrong."""
     if not HEADER_BYTES <= end - position <= BATCH_BYTES_MAX:
         return None
@@ -172,7 +178,7 @@ async def _next_batch(reader: SegmentReader, expected: ExpectedSegment, damaged_
     # The value of a record may look like a batch. So the damaged batch's own length is tried first.
     if end - damaged_position >= HEADER_BYTES:
         claimed_end = damaged_position + parse_header(await reader.read(damaged_position, HEADER_BYTES)).size_bytes
-        if await _is_claim_true(reader, expected, range(damaged_position, claimed_end), end):
+        if await _is_length_true(reader, expected, range(damaged_position, claimed_end), end):
             return claimed_end
 
     pattern = _header_pattern(expected.base_offset)
@@ -185,7 +191,7 @@ async def _next_batch(reader: SegmentReader, expected: ExpectedSegment, damaged_
     return end
 
 
-async def _is_claim_true(reader: SegmentReader, expected: ExpectedSegment, positions: range, end: int) -> bool:
+async def _is_length_true(reader: SegmentReader, expected: ExpectedSegment, positions: range, end: int) -> bool:
     """True if an intact batch follows these bytes, and continues the offsets of the damaged one."""
     if not positions.start + HEADER_BYTES <= positions.stop < end:
         return False
@@ -200,10 +206,12 @@ def _header_pattern(base_offset: Offset) -> re.Pattern[bytes]:
     """Return a pattern for the start of a header: the high bytes of a base offset, and the magic byte."""
     high_parts = {offset >> 32 for offset in (base_offset, min(base_offset + RELATIVE_OFFSET_MAX, NEVER))}
     either = b"|".join(re.escape(part.to_bytes(4, "big")) for part in sorted(high_parts))
+    # The low half of the offset, the length and the epoch have 12 bytes. 44 follow the magic byte.
     return re.compile(b"(?=(?:%s).{12}\x02.{44})" % either, re.DOTALL)
 
 
 def _may_belong(header: BatchHeader, expected: ExpectedSegment) -> bool:
+    """True if the segment can have this batch. One inside a record's value rarely passes that."""
     end_offset_max = expected.end_offset if expected.is_end_known else NEVER
     is_inside = expected.base_offset <= header.base_offset and header.end_offset <= end_offset_max
     return is_inside and has_known_epoch(header, expected.epochs)
