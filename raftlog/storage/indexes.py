@@ -252,6 +252,11 @@ class AbortedIndex:
         place = self._first_ending_at(offset)
         return self[place] if place < len(self) and self[place].last_offset == offset else None
 
+    def ending_in(self, offsets: range) -> list[AbortedTransaction]:
+        """Return the transactions whose markers are among these offsets."""
+        places = range(self._first_ending_at(offsets.start), self._first_ending_at(offsets.stop))
+        return [self[place] for place in places]
+
     def collect(self, start_offset: Offset, end_offset: Offset, found: list[AbortedTransaction]) -> bool:
         """Add the transactions between two offsets to `found`. Return True if there can't be any in later segments."""
         for place in range(self._first_ending_at(start_offset), len(self)):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 
+from raftlog.core.log.placeholders import is_missing
 from raftlog.core.log.producers import ProducerStates
 from raftlog.environment import Buffer
 from raftlog.errors import CorruptMessage, StorageError, UnsupportedForMessageFormat
@@ -14,7 +15,7 @@ from raftlog.storage import checkpoints
 from raftlog.storage.checkpoints import RebuiltFile
 from raftlog.storage.damage.epoch_scan import epochs_in
 from raftlog.storage.damage.inspection import Inspection
-from raftlog.storage.indexes import AbortedIndex
+from raftlog.storage.damage.replayed_aborts import ReplayedAborts
 from raftlog.storage.markers import end_marker
 from raftlog.storage.reading import LogReads
 from raftlog.storage.scanning import CHUNK_BYTES, Scan
@@ -148,12 +149,16 @@ class LogRebuilds(LogReads):
         async with self._replaying:
             changes = self.segments.changes
             start_offset = self.segments.holding(offset).base_offset
-            reading = self._snapshots.read(now_ms=self._clock.expiry_ms(), offset_max=start_offset)
-            producers, snapshot_offset = await in_slices(reading)
+            producers, next_offset = await self._begin_replay(start_offset)
             if changes != self.segments.changes:
                 return False
-            next_offset = max(snapshot_offset, self.segments.bases[0])
             return await self._replay(producers, next_offset, start_offset=start_offset)
+
+    async def _begin_replay(self, offset: Offset) -> tuple[ProducerStates, Offset]:
+        """As `snapshot_before`, but a replay also reads the deleted batches of the first segment."""
+        reading = self._snapshots.read(now_ms=self._clock.expiry_ms(), offset_max=offset)
+        producers, snapshot_offset = await in_slices(reading)
+        return producers, max(snapshot_offset, self.segments.bases[0])
 
     async def restore_archived_producers(self, offset: Offset, snapshot: Buffer) -> bool:
         """Take the lost snapshot of the first segment, at `offset`, and replay the log on top of it.
@@ -182,7 +187,7 @@ class LogRebuilds(LogReads):
     async def _replay(self, producers: ProducerStates, next_offset: Offset, *, start_offset: Offset) -> bool:
         """Add the batches from `next_offset` on, and replace what was derived from `start_offset` on."""
         changes = self.segments.changes
-        aborted: dict[Segment, AbortedIndex] = {}
+        aborted = ReplayedAborts()
         while changes == self.segments.changes and next_offset < self.log_end_offset:
             next_offset = await self._replay_chunk(producers, next_offset, aborted)
             if next_offset < self.log_end_offset:
@@ -193,10 +198,7 @@ class LogRebuilds(LogReads):
         # There is no pause from the last batch to here, so no append is missed.
         self.producers = producers
         for segment in self.segments.from_offset(start_offset):
-            replayed = aborted.get(segment, AbortedIndex())
-            if replayed.checksum() != segment.aborted.checksum():
-                segment.adopt_aborted(replayed)
-                segment.write_indexes()
+            aborted.write_to(segment)
         self.segments.aborted_changed()
         self._snapshots.truncate(start_offset)
         self._snapshots.begin(producers, self.log_end_offset)
@@ -206,7 +208,29 @@ class LogRebuilds(LogReads):
         await self._directory.sync_later()
         return True
 
-    async def _replay_chunk(self, producers: ProducerStates, offset: Offset, aborted: dict[Segment, AbortedIndex]) -> Offset:
+    async def replay_aborted(self, segment: Segment) -> bool:
+        """Read the aborted transactions of one segment again, and leave the producers as they are.
+
+        Return False if the log was changed meanwhile. Raises CorruptMessage.
+        """
+        changes = self.segments.changes
+        async with self._replaying:
+            producers, next_offset = await self._begin_replay(segment.base_offset)
+            aborted = ReplayedAborts()
+            while changes == self.segments.changes and next_offset < self.offsets_of(segment).stop:
+                next_offset = await self._replay_chunk(producers, next_offset, aborted)
+                await others_run()
+            if changes != self.segments.changes or self._failure is not None:
+                return False
+            aborted.write_to(segment)
+            self.segments.aborted_changed()
+
+        if segment.has_unsynced_indexes:
+            await segment.sync_all()
+            await self._directory.sync_later()
+        return True
+
+    async def _replay_chunk(self, producers: ProducerStates, offset: Offset, aborted: ReplayedAborts) -> Offset:
         """Replay the next batches, and return the offset after them. This reads also what is closed to readers."""
         changes = self.segments.changes
         try:
@@ -228,9 +252,12 @@ class LogRebuilds(LogReads):
         now_ms = self._clock.expiry_ms()
         for header, batch in iterate_batches(batches):
             offset = header.end_offset
+            if is_missing(header):
+                missing = range(header.base_offset, header.end_offset)
+                aborted.note_missing(self.segments.holding(missing.start), missing)
             if header.producer_id < 0:
                 continue
             ended = producers.update(header, base_offset=header.base_offset, now_ms=now_ms, marker=end_marker(header, batch))
             if ended is not None:
-                aborted.setdefault(self.segments.holding(header.base_offset), AbortedIndex()).append(ended)
+                aborted.add(self.segments.holding(header.base_offset), ended)
         return offset

@@ -20,6 +20,7 @@ from raftlog.network.peers import PeerConnection
 from raftlog.protocol.apis import ApiKey
 from raftlog.protocol.batches import Record, encode_batch, iterate_headers
 from raftlog.storage.checkpoints import HIGH_WATERMARKS
+from raftlog.storage.damage.ranges import DAMAGE_FILE
 from raftlog.storage.repairs import RepairPostponed, SegmentRepairs
 from raftlog.testing.simulation import virtual_time
 from tests.simulation.damage.cells import Cell, damage
@@ -45,6 +46,26 @@ def with_cluster(scenario: Callable[[Cluster], Awaitable[None]], *, nodes: int =
 def harm(cluster: Cluster, node_id: int, name: TopicPartition, kind: str, *, segment: int = 1) -> None:
     path = cluster.log(node_id, name).segments.from_offset(0)[segment].path()
     damage(cluster.disks[node_id], f"/node-{node_id}", Cell(path.split("/", 2)[2], kind), {})
+
+
+async def write_transaction(cluster: Cluster, *, committed: bool) -> None:
+    """Write one batch with one record, and its marker."""
+    replicas = cluster.broker(1).replicas
+    producer = {"producer_id": 7, "producer_epoch": 0}
+    record = Record(0, cluster.clocks[1].wall_ms(), b"key", b"value")
+    batch = encode_batch([record], **producer, transactional=True)
+    verification = replicas.begin_verification(PLAIN, **producer, first_sequence=-1)
+    await replicas.append_internal(PLAIN, batch, verification=verification)
+    marker = EndMarker(committed=committed, coordinator_epoch=0)
+    await replicas.append_marker(PLAIN, **producer, marker=marker)
+
+
+def harm_newest_batch(cluster: Cluster, node_id: int, *, place: int) -> None:
+    """Damage one batch of the active segment."""
+    segment = cluster.log(node_id, PLAIN).segments.active
+    content = cluster.disks[node_id].read(segment.path())
+    positions = [position for position, _ in iterate_headers(content)]
+    segment.file.write_at(positions[place] + 62, (b"damage",))
 
 
 def open_damage(cluster: Cluster, node_id: int):
@@ -263,23 +284,16 @@ def test_a_compacted_log_is_copied_from_a_replica_with_the_same_accepted_loss() 
 
 def test_a_commit_marker_that_is_repaired_late_keeps_its_transaction_committed() -> None:
     async def scenario(cluster: Cluster) -> None:
-        replicas = cluster.broker(1).replicas
-        producer = {"producer_id": 7, "producer_epoch": 0}
         for node_id in cluster.node_ids:
             cluster.log(node_id, PLAIN).roll()
         for committed in (True, False):
-            batch = encode_batch([Record(0, cluster.clocks[1].wall_ms(), b"key", b"value")], **producer, transactional=True)
-            verification = replicas.begin_verification(PLAIN, **producer, first_sequence=-1)
-            await replicas.append_internal(PLAIN, batch, verification=verification)
-            await replicas.append_marker(PLAIN, **producer, marker=EndMarker(committed=committed, coordinator_epoch=0))
+            await write_transaction(cluster, committed=committed)
         await until(cluster.is_in_sync)
         right = await cluster.view(1, PLAIN)
 
         await cluster.stop(3)
         for node_id in (1, 2):
-            segment = cluster.log(node_id, PLAIN).segments.active
-            positions = [position for position, _ in iterate_headers(cluster.disks[node_id].read(segment.path()))]
-            segment.file.write_at(positions[1] + 62, (b"damage",))
+            harm_newest_batch(cluster, node_id, place=1)
         await cluster.scrub(1)
         cluster.start(3)
         await cluster.wait_until_ready()
@@ -297,6 +311,90 @@ def test_a_segment_that_was_removed_with_its_indexes_gets_its_aborted_transactio
         for path in cluster.disk(3):
             if path.startswith(stem):
                 cluster.disks[3].remove(path)
+        cluster.start(3)
+        await cluster.wait_until_ready()
+        await require_whole(cluster, PLAIN)
+
+    with_cluster(scenario)
+
+
+@pytest.mark.parametrize("is_damage_known", [True, False], ids=["known", "new"])
+def test_a_segment_that_lacks_a_batch_gets_its_aborted_transactions_back(is_damage_known: bool) -> None:
+    async def scenario(cluster: Cluster) -> None:
+        stem = cluster.log(1, PLAIN).segments.from_offset(0)[0].path("")
+        harm(cluster, 1, PLAIN, "records of the middle batch", segment=0)
+        if is_damage_known:
+            await cluster.scrub(1)
+        await cluster.stop_all()
+        for suffix in (".txnindex", ".raftlog-checksums"):
+            cluster.disks[1].remove(stem + suffix)
+        await cluster.start_all()
+        await cluster.scrub(1)
+
+        view = await cluster.view(1, PLAIN)
+        (closed,) = view.closed
+        assert len(closed) <= 3
+        right = lived(1).views[PLAIN].records
+        assert view.records == {offset: right[offset] for offset in right if offset not in closed}
+
+    with_cluster(scenario, nodes=1)
+
+
+def test_a_segment_that_is_repaired_gets_its_aborted_transactions_back() -> None:
+    async def scenario(cluster: Cluster) -> None:
+        stem = cluster.log(3, PLAIN).segments.from_offset(0)[0].path("")
+        harm(cluster, 3, PLAIN, "records of the middle batch", segment=0)
+        await cluster.stop(3)
+        for suffix in (".txnindex", ".raftlog-checksums"):
+            cluster.disks[3].remove(stem + suffix)
+        cluster.start(3)
+        await cluster.wait_until_ready()
+        await cluster.scrub(3)
+        await require_whole(cluster, PLAIN)
+
+    with_cluster(scenario)
+
+
+@pytest.mark.parametrize("committed", [False, True], ids=["abort", "commit"])
+def test_a_replay_keeps_the_outcome_of_a_missing_marker(committed: bool) -> None:
+    async def scenario(cluster: Cluster) -> None:
+        log = cluster.log(1, PLAIN)
+        log.roll()
+        await write_transaction(cluster, committed=committed)
+        await write_transaction(cluster, committed=not committed)
+        await until(cluster.is_in_sync)
+        right = await cluster.view(1, PLAIN)
+        harm_newest_batch(cluster, 1, place=1)
+        await cluster.scrub(1)
+
+        # The next start inspects and replays the whole log.
+        await cluster.stop_all()
+        cluster.disks[1].replace(f"{log.directory}/{DAMAGE_FILE}", b"damage")
+        await cluster.start_all()
+        await cluster.scrub(1)
+        assert (await cluster.view(1, PLAIN)).records == right.records
+
+    with_cluster(scenario, nodes=1)
+
+
+def test_damage_that_is_found_while_offsets_are_given_up_is_not_lost(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scenario(cluster: Cluster) -> None:
+        await cluster.stop(3)  # It has the last copy of all that is damaged here.
+        for node_id in (1, 2):
+            harm(cluster, node_id, PLAIN, "records of the middle batch", segment=0)
+        await cluster.scrub(1)
+        log = cluster.log(1, PLAIN)
+        save_damage = log.save_damage
+
+        async def harm_after_the_inspection() -> None:
+            monkeypatch.undo()
+            for node_id in (1, 2):
+                harm(cluster, node_id, PLAIN, "records of the last batch", segment=0)
+            await save_damage()
+
+        monkeypatch.setattr(log, "save_damage", harm_after_the_inspection)
+        await cluster.broker(1).repairs.accept_loss(Selection(PLAIN.topic))
+
         cluster.start(3)
         await cluster.wait_until_ready()
         await require_whole(cluster, PLAIN)

@@ -6,10 +6,9 @@
    deleted key. It is copied whole, from one replica that has no damage. So is a doubtful log.
 4. What is still closed is given up, if the operator has accepted the loss of exactly those offsets.
 
-If the producers and aborted transactions may be wrong, a completely repaired segment is opened only
-after a replay. A replay is final only if no batch is missing, so it is repeated after the last
-repair. A segment that still lacks batches is opened around them without a replay: one of them may
-be a transaction marker, and a replay would forget its outcome.
+If the producers and aborted transactions may be wrong, offsets are opened only after a replay. A
+replay is final only if no batch is missing, so it is repeated after the last repair. For a segment
+that still lacks batches, the replay builds only its index of aborted transactions.
 
 An attempt may end at any `await`, by an error or a crash. That is safe because offsets are opened
 only after their segment is on disk. The next attempt begins again with step 1.
@@ -117,13 +116,20 @@ class LogRepair:
         if found.problem is not None or missing:
             await self.hand_over()
         # A segment that only has placeholders is not written again while nothing can replace them.
-        if found.problem is not None or await self._can_replace_any(missing):
+        is_rewritten = found.problem is not None or await self._can_replace_any(missing)
+        if is_rewritten:
             await self.segments.close_segment(segment)
             offsets = log.offsets_of(segment)  # With the records that have come since the inspection.
             missing = await self._rewrite(segment, found)
         if found.problem is None:  # An inspection that has ended early says nothing about other files.
             await self._rebuild_derived(segment, found)
+        if is_rewritten and not self._needs_replay(offsets):
+            await self._check_aborted(offsets)
 
+        # Most attempts find the same offsets missing as the last one, and need no further replay.
+        is_changed = found.is_aborted_wrong or log.damage.closed_within(offsets) != missing
+        if missing and is_changed and self._needs_replay(offsets):
+            await self._replay_aborted(offsets)
         self._open_intact(offsets, [self._missing_range(each, found) for each in missing])
         if reason and not missing:
             self._report("repaired", offsets, reason)
@@ -137,9 +143,7 @@ class LogRepair:
     def _open_intact(self, offsets: range, missing: list[DamagedRange]) -> None:
         """Open the offsets of a segment, except the missing ones, now or after the replay."""
         log = self.log
-        replay_offset = log.damage.replay_offset
-        needs_replay = replay_offset is not None and replay_offset < offsets.stop
-        if needs_replay and not missing:
+        if self._needs_replay(offsets) and not missing:
             self._waiting_for_replay.append(offsets)  # Its index of aborted transactions may be wrong.
         else:
             log.damage.replace(offsets, missing)
@@ -184,6 +188,16 @@ class LogRepair:
             await self.log.flush()
             path = f"{self.log.directory}/{LEADER_EPOCHS}"
             self.history.note_repair(self.directory, "rebuilt", path=path, reason="it did not match the batches", name=self.partition.name)
+
+    async def _check_aborted(self, offsets: range) -> None:
+        """Compare the index of aborted transactions with a segment that was just written.
+
+        The first inspection has not seen the batches behind the damage, or those of other copies.
+        """
+        segment = self.log.segments.holding(offsets.start)
+        found = await self._inspect(segment)
+        if found.is_aborted_wrong:
+            self._rebuild_aborted(segment)
 
     def _rebuild_aborted(self, segment: Segment) -> None:
         self.log.damage.replay_from(segment.base_offset)  # The replay writes the index.
@@ -285,6 +299,14 @@ class LogRepair:
             self._report("lost", lost.offsets, lost.reason)
 
     # --- the replay ---
+
+    def _needs_replay(self, offsets: range) -> bool:
+        replay_offset = self.log.damage.replay_offset
+        return replay_offset is not None and replay_offset < offsets.stop
+
+    async def _replay_aborted(self, offsets: range) -> None:
+        if not await self.log.replay_aborted(self.log.segments.holding(offsets.start)):
+            raise RepairPostponed("the log has changed")
 
     async def _open_after_replay(self) -> None:
         if not self._waiting_for_replay:

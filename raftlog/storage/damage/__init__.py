@@ -27,6 +27,7 @@ salvage.py          finds the intact batches of a damaged segment
 rewriting.py        writes the segment that replaces a damaged one
 mending.py          does that while a log is opened, when no other replica can be asked
 epoch_scan.py       finds the leader epochs in the batches
+replayed_aborts.py  collects the aborted transactions of a replay, also around missing batches
 
 `storage/log_checks.py` and `storage/repairs.py` use these on an open log. `broker/repair/`
 decides when, and gets the missing records from other replicas.

@@ -118,6 +118,11 @@ class LogDamage:
     def needs_inspection(self, offsets: range) -> bool:
         return any(found.overlaps(offsets) and not found.is_doubtful for found in self.ranges)
 
+    def closed_within(self, offsets: range) -> list[range]:
+        """Return the parts of `offsets` that wait for an inspection or a repair."""
+        waiting = (found for found in self.ranges if not found.is_doubtful)
+        return [found.within(offsets).offsets for found in waiting if found.overlaps(offsets)]
+
     def confirmed_reason(self, offsets: range) -> str | None:
         """Return what an inspection has found among these offsets, or None."""
         confirmed = (found for found in self.ranges if found.is_confirmed and not found.is_doubtful)
