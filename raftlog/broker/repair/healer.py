@@ -162,11 +162,14 @@ class Healer:
             accepted=accepted,
         )
         obstacles = await self._run(repair)
-        if accepted and (not obstacles or healing.failure_count >= ATTEMPTS_UNTIL_NO_COPY):
-            healing.accepted = ()  # The request is over: it has succeeded, or is reported as failed.
+        is_complete = not obstacles
         obstacles += copies.obstacles.values()
         has_changed = log.damage.ranges != before
         self._note_result(partition, healing, obstacles, has_changed=has_changed)
+        # A request to accept a loss ends when it has succeeded, or when `settled` reports a failure.
+        is_over = is_complete or healing.failure_count >= ATTEMPTS_UNTIL_NO_COPY
+        if is_over and healing.accepted is accepted:  # A newer request gets its own attempt.
+            healing.accepted = ()
         if has_changed:
             partition.wake_everybody()
 

@@ -42,6 +42,7 @@ from raftlog.storage.segment_files import ABORTED_INDEX_SUFFIX
 COMMIT_POLL_S: Final = 0.05
 COMMIT_POLLS: Final = 100
 COPYING_REASON: Final = "the log is being copied from another replica"
+MORE_DAMAGE: Final = "more damage was found, and another replica may have those records"
 
 logger = logging.getLogger(__name__)
 
@@ -278,7 +279,7 @@ class LogRepair:
         log = self.log
         given_up = log.damage.ranges
         if not all(self._is_accepted(damaged.offsets) for damaged in given_up):
-            raise RepairPostponed("more damage was found, and another replica may have those records")
+            raise RepairPostponed(MORE_DAMAGE)
 
         markers = LostMarkers(log)
         for segment in log.segments.from_offset(0):
@@ -286,7 +287,11 @@ class LogRepair:
             if not any(found.overlaps(offsets) for found in given_up):
                 continue
             found = await self._inspect(segment)
-            if found.problem is not None or found.missing:
+            destroyed = [offsets] if found.problem is not None else found.missing
+            if not all(map(self._is_accepted, destroyed)):
+                log.suspect(segment.base_offset, found.reason)
+                raise RepairPostponed(MORE_DAMAGE)
+            if destroyed:
                 how = Replacement(copies=markers.pieces, unfound=Placeholder.LOST, keeps_original=found.problem is not None)
                 await self.segments.close_segment(segment)
                 await self.segments.replace(segment, how)
