@@ -73,8 +73,8 @@ class LogChecks(LogState):
     async def check(self, batches: Buffer, *, start_offset: Offset, end_offset: Offset) -> None:
         """Check the result of a read of this range, before anything acts on it.
 
-        Raises RecordsDamaged, KafkaStorageError. If segments are cut or replaced meanwhile, bad
-        batches raise nothing: the caller must notice that change itself, and read again.
+        Raises RecordsDamaged, KafkaStorageError. If segments have changed since the read began, bad
+        batches may raise nothing. So compare `segments.changes`, and read again as `read_checked` does.
         """
         changes = self.segments.changes
         check = BatchCheck(batches, start_offset, self.epochs)

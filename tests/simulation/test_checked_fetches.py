@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from unittest import mock
 
 import pytest
@@ -9,6 +10,7 @@ import pytest
 from raftlog.broker.replication import fetch_service
 from raftlog.errors import ErrorCode
 from raftlog.protocol.batches import HEADER_BYTES, iterate_headers
+from raftlog.storage import batch_checks
 from tests.simulation.cluster.tiering.scenes import TOPIC, Scene, on_stage
 from tests.simulation.test_readers_after_damage import LOCAL, forget_damage_errors
 
@@ -72,3 +74,26 @@ async def test_a_single_batch_does_not_pass_with_a_lower_offset(scene: Scene) ->
     assert await fetch_after_repair(scene, 4, size_bytes=1) == intact
     flip(scene, 3, BASE_OFFSET)
     assert await fetch_after_repair(scene, 3, size_bytes=1) == intact
+
+
+@on_stage(nodes=2, **WITHOUT_COPY)
+async def test_a_batch_does_not_pass_if_segments_change_during_its_check(scene: Scene) -> None:
+    await scene.create(1, 2, **LOCAL)
+    await scene.write(5)
+    intact = await fetch_after_repair(scene, 0)
+    flip(scene, 3, RECORDS)
+    log = scene.log()
+    check = log.check
+
+    def change() -> None:
+        log.segments.changes += 1
+
+    async def check_during_a_change(*arguments, **options) -> None:
+        log.check = check
+        asyncio.get_running_loop().call_soon(change)
+        await check(*arguments, **options)
+
+    log.check = check_during_a_change
+    with mock.patch.object(batch_checks, "BATCHES_PER_SLICE", 1):  # It pauses after each batch.
+        assert intact.startswith(await fetch_after_repair(scene, 0))
+    assert log.check == check

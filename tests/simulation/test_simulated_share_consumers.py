@@ -16,6 +16,7 @@ from raftlog.network.peers import PeerConnection
 from raftlog.protocol.apis import ApiKey
 from raftlog.protocol.batches import Record, decode_records, encode_batch
 from raftlog.protocol.messages import Fields
+from raftlog.storage import batch_checks
 from raftlog.testing.simulation import virtual_time
 from raftlog.testing.simulation.cluster import SimulatedCluster
 from tests.simulation.cluster.clients import Admin
@@ -111,6 +112,35 @@ def test_records_are_delivered_and_acknowledged() -> None:
         assert await member.got() == [(2, 2, 2)] or await member.got() == []
         assert await member.acknowledge(2, 3, ACCEPT, ACCEPT) == ErrorCode.none
         assert await member.got() == []
+
+    simulated(test)
+
+
+def test_a_damaged_batch_is_not_delivered_if_a_segment_is_deleted_during_its_check(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def test(world: World) -> None:
+        log = world.broker.replicas.partitions.by_name[TopicPartition("t", 0)].log
+        member = await world.member("m")
+        world.produce("old")
+        assert await member.got() == [(0, 0, 1)]
+        log.roll()
+        world.produce("intact")
+        world.produce("damaged")
+        segment = log.segments.active
+        segment.file.write_at(segment.size_bytes - 3, (b"?",))
+        check = log.check
+
+        async def check_during_a_deletion(*arguments: Any, **options: Any) -> None:
+            monkeypatch.setattr(log, "check", check)
+            asyncio.get_running_loop().call_soon(log.segments.delete_oldest, 1)
+            await check(*arguments, **options)
+
+        monkeypatch.setattr(log, "check", check_during_a_deletion)
+        monkeypatch.setattr(batch_checks, "BATCHES_PER_SLICE", 1)  # It pauses after each batch.
+        answer = await member.fetch()
+        (partition,) = answer.responses[0].partitions
+        assert log.segments.bases[0] == 1
+        assert not partition.acquired_records
+        assert partition.error_code == ErrorCode.kafka_storage_error
 
     simulated(test)
 

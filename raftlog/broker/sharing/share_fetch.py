@@ -127,12 +127,16 @@ async def _take_from(
         offset = partition.next_offset()
         if offset is None:
             return None
+        log = partition.partition.log
+        changes = log.segments.changes
         fetched = await read_log(partition, replicas, offset, size_bytes_max=min(partition.bytes_for(count_max), size_bytes_max))
         if not len(fetched.records):
             return None
         await _check(partition, in_memory(fetched.records), offset)
         if not partition.is_current:
             raise partition.not_current()
+        if partition.partition.log is not log or log.segments.changes != changes:
+            continue  # The check proves nothing if segments have changed since the read began.
         acquired = partition.acquire(fetched, fetch.member, offset=offset, count_max=count_max, is_strict=fetch.is_strict)
         if acquired.ranges:
             return acquired
