@@ -33,6 +33,7 @@ from raftlog.storage.damage.inspection import ExpectedSegment, has_known_epoch
 from raftlog.storage.damage.mending import Mender
 from raftlog.storage.damage.ranges import DAMAGE_FILE, DAMAGED_SUFFIX, OFFSET_MAX, DamagedRange, LogDamage
 from raftlog.storage.handles import PartitionDirectory
+from raftlog.storage.interrupted_renames import has_swap_begun, undo_partial_deletions
 from raftlog.storage.markers import end_marker
 from raftlog.storage.producer_snapshots import SNAPSHOT_SUFFIX, ProducerSnapshots
 from raftlog.storage.scanning import Found, Scan
@@ -176,6 +177,8 @@ class Loader:
         names = self.directory.names()
         if not any(name.endswith((CLEANED, DELETED, SWAP)) for name in names):
             return names
+        undo_partial_deletions(self.directory)
+        names = self.directory.names()
         stages = {stage: [name for name in names if name.endswith(stage) and _base_of(name) >= 0] for stage in (CLEANED, DELETED, SWAP)}
         usable_end = min((_base_of(name) for name in stages[CLEANED]), default=None)
         logs = {_base_of(name) for name in stages[SWAP] if name.endswith(LOG_SUFFIX + SWAP)}
@@ -196,7 +199,10 @@ class Loader:
         await segment.load_indexes()
         end_offset, _ = await segment.load_tail()
         logger.info("%s: completing a compaction: %s replaces offsets %d to %d", self.directory, segment.path(), base_offset, end_offset)
+        is_begun = has_swap_begun(self.directory, base_offset)
         for name in names:
+            if is_begun and _base_of(name) == base_offset and not name.endswith(LOG_SUFFIX):
+                continue  # The file belongs to the new segment.
             if name.endswith(LOG_SUFFIX) and _base_of(name) == base_offset and DAMAGE_FILE in names:
                 self._mender.keep(name)  # It was a repair.
             elif name.endswith(SUFFIXES) and base_offset <= _base_of(name) < end_offset:

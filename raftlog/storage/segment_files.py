@@ -174,7 +174,10 @@ class SegmentFiles:
         await held.insist(self.is_free, self.path())
 
     def enter(self, stage: str) -> None:
-        """Close the files and give them another stage's suffix, the log last: after a crash, the log's name counts."""
+        """Close the files and give them another stage's suffix, in the order of `SUFFIXES`.
+
+        A start after a crash relies on that order. See interrupted_renames.py.
+        """
         self.close()
         files = self._directory.files
         before = [self.path(suffix) for suffix in SUFFIXES]
