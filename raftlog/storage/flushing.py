@@ -6,8 +6,9 @@ from collections.abc import Awaitable, Callable, Sequence
 
 from raftlog.core.log.epochs import EpochCache
 from raftlog.environment import Clock, File
-from raftlog.ids import Offset, TopicId
+from raftlog.ids import NO_UUID, Offset, TopicId
 from raftlog.storage import checkpoints
+from raftlog.storage.file_damage import read_content, repaired
 from raftlog.storage.handles import PartitionDirectory
 from raftlog.storage.producer_snapshots import ProducerSnapshots
 from raftlog.storage.segment import Segment
@@ -145,9 +146,22 @@ class LogFlusher:
 
     def _rewritten_identity(self) -> File:
         """Open partition.metadata and write it again: its last sync may have failed, see `Segment.recover`."""
-        file = self._directory.files.open(self._directory.file(checkpoints.PARTITION_METADATA))
+        path = self._directory.file(checkpoints.PARTITION_METADATA)
+        self._restore_identity(path)
+        file = self._directory.files.open(path)
         file.write_at(0, (file.read_at(0, file.size()),))
         return file
+
+    def _restore_identity(self, path: str) -> None:
+        """Write partition.metadata from memory if it is missing or has a bad block."""
+        if self.topic_id == NO_UUID or self._segments.is_abandoned:
+            return
+        files = self._directory.files
+        problem = read_content(files, path).problem
+        if problem is not None:
+            content = checkpoints.format_partition_metadata(self.topic_id)
+            checkpoints.replace_unsynced(files, path, content)
+            repaired(path, problem)
 
     async def sync_later(self, end_offset: Offset) -> None:
         """As `sync`, off the event loop. Nothing counts as synced if the log was cut meanwhile."""

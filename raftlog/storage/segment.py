@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from typing import Final
 
 from msgspec import UNSET
@@ -186,13 +186,16 @@ class Segment(CheckedSegment):
         for suffix in self._unsynced.copy():
             if self.is_removed:
                 return
-            file = self._directory.files.open(self.path(suffix))
-            try:
-                await file.sync_later()
-            finally:
-                file.close()
+            await self._sync_derived(suffix)
             if suffix in self._unsynced:
                 self._unsynced.remove(suffix)
+
+    async def _sync_derived(self, suffix: str) -> None:
+        files = self._directory.files
+        if not files.exists(self.path(suffix)):
+            return  # Somebody has removed it. The scrub or the next start builds it again.
+        with closing(files.open(self.path(suffix))) as file:
+            await file.sync_later()
 
     def truncate(self, size_bytes: int, *, end_offset: Offset) -> None:
         """Cut the file to `size_bytes`. The segment then ends at `end_offset`."""
