@@ -181,6 +181,8 @@ class OffsetCheckpoints:
         self.read_tags: dict[str, Mapping[TopicPartition, str]] = {}
         self._mistagged: set[str] = set()  # These files are written again even if their offsets stay the same.
         self._written: dict[str, dict[TopicPartition, Offset]] = {}  # The content of each file.
+        # The files whose last write has not completed, with the logs that it removes from them.
+        self._unfinished: dict[str, set[TopicPartition]] = {}
         self._pending: dict[int, dict[TopicPartition, Offset]] = {}  # See `pending`.
         self.frozen: dict[TopicPartition, dict[str, Offset]] = {}  # See `freeze`. Remove a log from here to end that.
         self.rebuilt: list[RebuiltFile] = []  # The repair reports them, and empties the list.
@@ -203,10 +205,12 @@ class OffsetCheckpoints:
             return {}
         return self._written[name]
 
-    def reject_others(self, log: TopicPartition, topic_id: TopicId) -> list[str]:
+    def reject_others(self, log: TopicPartition, topic_id: TopicId, *, is_damage: bool = True) -> list[str]:
         """Return the files that were read with an offset of another topic for this log. The next write replaces them."""
         names = [name for name, tags in self.read_tags.items() if is_other_topic(tags.get(log, ""), topic_id)]
-        self.rebuilt += [RebuiltFile(f"{self._directory}/{name}", OF_ANOTHER_TOPIC) for name in names if name not in self._mistagged]
+        if is_damage:
+            paths = [f"{self._directory}/{name}" for name in names if name not in self._mistagged]
+            self.rebuilt += [RebuiltFile(path, OF_ANOTHER_TOPIC) for path in paths]
         self._mistagged.update(names)
         return names
 
@@ -221,7 +225,7 @@ class OffsetCheckpoints:
                 path = f"{self._directory}/{name}"
                 tags = self._tags()
                 await pause_if_many(len(tags))
-                if name not in self._written or self._has(path, self._written[name], tags):
+                if name in self._unfinished or self._has(path, self._written[name], tags):
                     continue
                 self.rebuilt.append(RebuiltFile(path, "it differs from what this node has written"))
                 await self._replace(name, self._written[name])
@@ -259,22 +263,26 @@ class OffsetCheckpoints:
         async with self._writing:
             if self.frozen:
                 offsets = {**offsets, **{log: kept[name] for log, kept in self.frozen.items() if name in kept}}
-            if self._written.get(name) != offsets or name in self._mistagged:
+            is_outdated = name in self._mistagged or name in self._unfinished
+            if is_outdated or self._written.get(name) != offsets:
                 await self._replace(name, offsets)
 
     async def _replace(self, name: str, offsets: Mapping[TopicPartition, Offset]) -> None:
         path = f"{self._directory}/{name}"
-        written = self._written[name] = dict(offsets)  # At once: `forget` must know what may be on disk.
+        # Until the write completes, `forget` must know both versions that may be on disk.
+        removed = self._written.get(name, {}).keys() - offsets.keys()
+        self._unfinished.setdefault(name, set()).update(removed)
+        written = self._written[name] = dict(offsets)
         tags = self._tags()
         self._mistagged.discard(name)
-        try:
-            await pause_if_many(len(written))  # For `forget`, this is the same as a thread that begins late.
+        await pause_if_many(len(written))  # For `forget`, this is the same as a thread that begins late.
+        await self._files.replace_later(path, format_offsets(written, tags))
+        while written is not self._written[name]:
+            # `forget` has removed a log, and the thread may have put it back.
+            self._unfinished[name].update(written.keys() - self._written[name].keys())
+            written = self._written[name]
             await self._files.replace_later(path, format_offsets(written, tags))
-            if written is not self._written[name]:  # `forget` has removed a log, and the thread may have put it back.
-                await self._files.replace_later(path, format_offsets(self._written[name], tags))
-        except BaseException:
-            del self._written[name]
-            raise
+        del self._unfinished[name]
 
     def forget(self, topic_partition: TopicPartition, *, known: Container[TopicPartition]) -> None:
         """Remove a deleted log, and all others that are not `known` or frozen, from the files that name it. Blocks. Raises StorageError.
@@ -285,7 +293,7 @@ class OffsetCheckpoints:
         for offsets in self._pending.values():
             offsets.pop(topic_partition, None)
         for name, offsets in self._written.items():
-            if topic_partition in offsets:
+            if topic_partition in offsets or topic_partition in self._unfinished.get(name, ()):
                 kept = {log: offset for log, offset in offsets.items() if log in known or log in self.frozen}
                 self._files.replace(f"{self._directory}/{name}", format_offsets(kept, self._tags()))
                 self._written[name] = kept

@@ -148,6 +148,8 @@ class LogDirectory(DirectoryCheckpoints):
         names = self._files.list(self.path)
         found, futures = find_partitions(self._files, self.path, names)
         self.futures.update(futures)
+        # After a crash, the checkpoints may be older than the removal of a log.
+        removed = {name.rpartition(".")[0] for name in names if not clean and name.endswith((DELETED_SUFFIX, STRAY_SUFFIX))}
         if found and not clean:
             logger.info("%s was not closed cleanly: checking %d partitions above their recovery points", self.path, len(found))
         config = TopicConfig.resolve(self._settings, {})  # Until the metadata tells the topics' own.
@@ -162,7 +164,7 @@ class LogDirectory(DirectoryCheckpoints):
 
         async def open_one(name: TopicPartition) -> None:
             had_start = name in log_starts
-            identity = self._identify(name, stored)
+            identity = self._identify(name, stored, was_replaced=str(name) in removed)
             files = self._files.list(self._path(str(name))) if name in counts and not clean else None
             directory = self._directory_of(name)
             log = await Log.open(
@@ -188,8 +190,6 @@ class LogDirectory(DirectoryCheckpoints):
         self._checkpoints.read_tags.clear()
         if whole is not None:
             await self._sync_recovered(whole)
-        # After a crash, the checkpoint may be older than the removal of a log.
-        removed = {name.rpartition(".")[0] for name in names if not clean and name.endswith((DELETED_SUFFIX, STRAY_SUFFIX))}
         if clean:
             self._restore_topic_ids()
         self._find_losses(recovery_points, removed=removed)
@@ -200,11 +200,15 @@ class LogDirectory(DirectoryCheckpoints):
                 self._background.spawn(self._remove_tree(self._path(name)))
         await self._checkpoint_logs()  # A log may end below its recovery point now.
 
-    def _identify(self, name: TopicPartition, stored: Mapping[str, dict[TopicPartition, int]]) -> LogIdentity:
-        """Return a log's topic id, and remove what the checkpoints in `stored` say about another topic of its name."""
+    def _identify(self, name: TopicPartition, stored: Mapping[str, dict[TopicPartition, int]], *, was_replaced: bool) -> LogIdentity:
+        """Return a log's topic id, and remove what the checkpoints in `stored` say about another topic of its name.
+
+        That is no damage if the log `was_replaced` before a crash: a slow write may have put the
+        former log's offsets back.
+        """
         tag = self._checkpoints.read_tags.get(checkpoints.RECOVERY_POINTS, {}).get(name, "")
         identity = identify(self._directory_of(name), clean_shutdown=self.was_closed_cleanly, tag=tag)
-        for file in self._checkpoints.reject_others(name, identity.topic_id):
+        for file in self._checkpoints.reject_others(name, identity.topic_id, is_damage=not was_replaced):
             offset = stored[file].pop(name, 0)
             if file == checkpoints.RECOVERY_POINTS:
                 stored[checkpoints.SEGMENT_COUNTS].pop(name, None)  # It counts the segments below that offset.

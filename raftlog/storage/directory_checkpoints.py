@@ -61,11 +61,16 @@ class DirectoryCheckpoints:
             await pause_if_many(len(self.logs))
             points = self.vanished | {name: log.flusher.recovery_point for name, log in self.logs.items()}
             with self._checkpoints.pending(points):
-                await self._write(checkpoints.SEGMENT_COUNTS, self._segment_counts(self._recovery_points))
+                await self._write_segment_counts(self._recovery_points)
                 await self._write(checkpoints.RECOVERY_POINTS, points)
             self._recovery_points = points
             await pause_if_many(len(self.logs))
-            await self._write(checkpoints.SEGMENT_COUNTS, self._segment_counts(points))
+            await self._write_segment_counts(points)
+
+    async def _write_segment_counts(self, points: Mapping[TopicPartition, Offset]) -> None:
+        counts = self._segment_counts(points)
+        with self._checkpoints.pending(counts):
+            await self._write(checkpoints.SEGMENT_COUNTS, counts)
 
     def _segment_counts(self, points: Mapping[TopicPartition, Offset]) -> dict[TopicPartition, int]:
         """Compacted logs are left out, because compaction joins segments."""
