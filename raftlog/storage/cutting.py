@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 from bisect import bisect_right
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager, suppress
 from typing import Final
 
 from raftlog.core.log.producers import ProducerStates
@@ -30,6 +30,44 @@ class LogCuts(LogChecks):
         """Raise FilesHeld if cutting the log at `offset`, or emptying it, would block until another program closes a file."""
         if offset < self.log_end_offset and (not self.segments.are_free_above(offset) or self._snapshots.are_held_above(offset)):
             raise FilesHeld(f"the log can't be cut now: a file in {self.directory} is open in another program")
+
+    def end_after_cut(self, offset: Offset) -> Offset:
+        """Return where the log would end after `truncate_to`. This may block.
+
+        Raises RecordsDamaged, KafkaStorageError.
+        """
+        if offset >= self.log_end_offset:
+            return self.log_end_offset
+        if offset < self.segments.bases[0]:
+            return min(offset, self.earliest_offset)
+        self.check_cut(offset)
+        try:
+            _, end_offset = self.segments.holding(offset).locate_end(offset)
+        except StorageError as error:
+            raise self.suspect(offset, str(error)) from error
+        return end_offset
+
+    def needs_announcement(self, end_offset: Offset) -> bool:
+        """Return True if the checkpoint may promise records from `end_offset` on."""
+        return end_offset < self.flusher.recovery_point
+
+    @asynccontextmanager
+    async def announced_cut(self, end_offset: Offset) -> AsyncIterator[None]:
+        """Keep the recovery point on disk at or below `end_offset` while the caller cuts the log.
+
+        Otherwise a start after a crash could take the cut for lost records, and the log would
+        prove nothing in an election. Raises StorageError.
+        """
+        flusher = self.flusher
+        flusher.announced_ends.append(end_offset)
+        try:
+            if self.needs_announcement(end_offset) and flusher.write_checkpoints is not None:
+                assert self.on_cut_announced is not None
+                self.on_cut_announced()
+                await flusher.write_checkpoints()
+            yield
+        finally:
+            flusher.announced_ends.remove(end_offset)
 
     def needs_preparation(self, offset: Offset) -> bool:
         """Return True if a cut at `offset` may hold the event loop for long, unless `prepare_cut` comes first."""

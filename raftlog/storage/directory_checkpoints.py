@@ -59,7 +59,7 @@ class DirectoryCheckpoints:
         """Write the recovery points and the numbers of segments below them. At no moment are the numbers on disk too high."""
         async with self._checkpointing:
             await pause_if_many(len(self.logs))
-            points = self.vanished | {name: log.flusher.recovery_point for name, log in self.logs.items()}
+            points = self.vanished | {name: log.flusher.promised_offset for name, log in self.logs.items()}
             with self._checkpoints.pending(points):
                 await self._write(checkpoints.SEGMENT_COUNTS, self._segment_counts(self._recovery_points))
                 await self._write(checkpoints.RECOVERY_POINTS, points)
@@ -70,7 +70,7 @@ class DirectoryCheckpoints:
     def _segment_counts(self, points: Mapping[TopicPartition, Offset]) -> dict[TopicPartition, int]:
         """Compacted logs are left out, because compaction joins segments."""
         logs = ((name, log) for name, log in self.logs.items() if len(log.segments) > 1 and not log.config.compacts)
-        return {name: mark_of(log, min(points.get(name, 0), log.flusher.recovery_point)) for name, log in logs} | self.holed
+        return {name: mark_of(log, min(points.get(name, 0), log.flusher.promised_offset)) for name, log in logs} | self.holed
 
     async def write_inventory(self, content: inventory.Inventory) -> None:
         """Raises StorageError."""

@@ -40,6 +40,7 @@ class LogFlusher:
         self.is_identity_synced = True  # partition.metadata, which has the log's topic id, is on disk.
         # Writes the log directory's checkpoints after a log was cut at either end.
         self.write_checkpoints: Callable[[], Awaitable[None]] | None = None
+        self.announced_ends: list[Offset] = []  # The log is about to be cut at these offsets.
         self._cuts = self._cuts_synced = 0
         self._directory = directory
         self._segments = segments
@@ -48,6 +49,13 @@ class LogFlusher:
         self._clock = clock
         self._written_epochs: object = epochs.entries()
         self._new_epochs: str | None = None  # The temporary file that has them, before it is in its place.
+
+    @property
+    def promised_offset(self) -> Offset:
+        """The recovery point for the checkpoint. A start doubts a log that ends below it."""
+        if self.announced_ends:
+            return min(self.recovery_point, *self.announced_ends)
+        return self.recovery_point
 
     def assume_unsynced(self) -> None:
         """Sync all above the recovery point with the next flush: the files are new, or were read after a crash, perhaps from memory."""

@@ -59,6 +59,7 @@ class LogState:
         self.on_rolled: Callable[[TopicPartition], None] | None = None
         self.on_truncated: Callable[[TopicPartition], None] | None = None
         self.on_start_moved: Callable[[], None] | None = None
+        self.on_cut_announced: Callable[[], None] | None = None
         self.on_damage: Callable[[TopicPartition], None] = _nobody_repairs
         self._directory = directory
         self._snapshots = loaded.snapshots

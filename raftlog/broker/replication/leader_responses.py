@@ -167,7 +167,7 @@ class LeaderResponses:
             self._leader,
             diverging_epoch,
         )
-        if log.needs_preparation(offset):
+        if log.needs_preparation(offset) or log.needs_announcement(log.end_after_cut(offset)):
             self._begin_repair(followed, partial(self._cut, followed, offset))
             return
         asked = followed.encoded
@@ -254,6 +254,11 @@ class LeaderResponses:
         return bool(found.leader_epoch == epoch and found.end_offset >= end_offset)
 
     async def _cut(self, followed: FollowedPartition, offset: Offset) -> None:
+        log = followed.partition.log
+        async with log.announced_cut(log.end_after_cut(offset)):
+            await self._cut_announced(followed, offset)
+
+    async def _cut_announced(self, followed: FollowedPartition, offset: Offset) -> None:
         partition = followed.partition
         await partition.log.prepare_cut(offset)
         if not followed.is_current():
@@ -269,10 +274,12 @@ class LeaderResponses:
 
     async def _start_at(self, followed: FollowedPartition, offset: Offset, reason_to_keep: str | None = None) -> None:
         partition = followed.partition
-        if await self._may_remove(followed, partition.log.log_start_offset, reason_to_keep or self._aside.reason_to_keep_all(partition)):
-            followed.start_at(offset)
-            self._fetcher.changed(followed)
-            await partition.log.flush()
+        async with partition.log.announced_cut(offset):
+            reason = reason_to_keep or self._aside.reason_to_keep_all(partition)
+            if await self._may_remove(followed, partition.log.log_start_offset, reason):
+                followed.start_at(offset)
+                self._fetcher.changed(followed)
+                await partition.log.flush()
 
     async def _may_remove(self, followed: FollowedPartition, offset: Offset, reason_to_keep: str | None, *, is_cut: bool = False) -> bool:
         """Set the records from `offset` on aside if there is a reason. Return False if they must stay in the log for now."""
