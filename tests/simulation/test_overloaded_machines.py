@@ -12,6 +12,7 @@ from tests.simulation.cluster.overload_runs import (
     OverloadRun,
     SlowDiskRun,
     StarvedRun,
+    StuckQuorumRun,
 )
 
 pytestmark = pytest.mark.usefixtures("quiet")
@@ -37,6 +38,10 @@ CAUGHT_BY = {
 @pytest.mark.parametrize("run", [HungDiskRun, SlowDiskRun, StarvedRun, CutOffLeaderRun, FloodedRun])
 def test_the_cluster_copes(run: type[OverloadRun], seed: int) -> None:
     assert not run.of_seed(seed).problems
+
+
+def test_a_hung_voter_is_excused_only_without_a_majority() -> None:
+    assert not StuckQuorumRun.of_seed(1).problems
 
 
 @pytest.mark.long

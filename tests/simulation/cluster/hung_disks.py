@@ -58,11 +58,23 @@ def shared_partitions(cluster: FragileCluster, node_id: int) -> list[TopicPartit
     ]
 
 
+def is_quorum_stuck(cluster: FragileCluster) -> bool:
+    """Return True if so many voters wait for a hung disk in their start that no majority is left.
+
+    A voter's metadata log is on that disk. Nothing can change an ISR until one of the hangs ends.
+    """
+    starting = [node_id for node_id, node in cluster.nodes.items() if node.controller is None]
+    stuck = [node_id for node_id in cluster.voters if node_id in starting and cluster.disks[node_id].waits()]
+    return 2 * len(stuck) >= len(cluster.voters)
+
+
 async def check_resignation(cluster: FragileCluster, node_id: int, *, within_s: float) -> None:
     """Wait until a node whose syncs wait has left each ISR that it shares, or report that it stays."""
     try:
         async with asyncio.timeout(within_s):
-            while cluster.disks[node_id].waits() and shared_partitions(cluster, node_id):  # noqa: ASYNC110 - no single event tells
+            while cluster.disks[node_id].waits() and shared_partitions(cluster, node_id):
+                if is_quorum_stuck(cluster):
+                    return
                 await asyncio.sleep(LOOK_EVERY_S)
     except TimeoutError:
         names = ", ".join(map(str, shared_partitions(cluster, node_id)))

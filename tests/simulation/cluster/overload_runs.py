@@ -105,6 +105,23 @@ class HungDiskRun(OverloadRun):
                 self._report("only replica resigned", f"from {alone} to {self._leaders(ALONE)}")
 
 
+class StuckQuorumRun(OverloadRun):
+    """Voters start on hung disks. One of them leaves the ISR. With two, nothing can change."""
+
+    until_s = 1.0
+
+    async def _strike(self) -> None:
+        cluster = self._cluster
+        with contextlib.ExitStack() as hangs:
+            for node_id, is_stuck in ((1, False), (2, True)):
+                hangs.enter_context(hung_disks.hanging(cluster, node_id))
+                await cluster.kill(node_id)
+                cluster.start(node_id)
+                await asyncio.sleep(1)
+                assert hung_disks.is_quorum_stuck(cluster) == is_stuck
+                await hung_disks.check_resignation(cluster, node_id, within_s=HANG_S)
+
+
 class SlowDiskRun(OverloadRun):
     """Neither a slow disk nor a pause of the process is a hang."""
 
