@@ -24,6 +24,7 @@ from .text import Record, Refuse, take_or_raise
 DIGITS: Final = re.compile(r"\s*[+-]?[0-9]{1,19}\s*")
 NANOSECONDS: Final = re.compile(r"(?<=:[0-9]{2}\.[0-9]{6})[0-9]{1,3}(?![0-9])")  # The digits after the microseconds.
 TEXT_TYPES: Final = ("string", "binary")
+USUAL_SECONDS: Final = range(10**8, 10**11)  # From 1973 to 5138, as for the values of a topic.
 
 
 class TypedCells:
@@ -137,13 +138,22 @@ def _decimal_of(cell: Cell, kind: ColumnType) -> Raw:
     raise Mismatch(f"{quoted(cell)} has more digits than {name}")
 
 
+def _count_since_1970(cell: Cell, kind: ColumnType, *, per_second: int) -> int:
+    """Raise Mismatch for a number that probably has another unit."""
+    count = int(cell)
+    if count and abs(count) // per_second not in USUAL_SECONDS:
+        problem = f"{count} is not of type timestamp({kind.unit})"
+        raise Mismatch(f"{problem}: it has another unit, or is an unusual time; declare long to keep it")
+    return count
+
+
 def _timestamp_of(cell: Cell, kind: ColumnType) -> str | int:
     """Avro's rules read the many ways to write a time. They know no seconds and nanoseconds."""
     logical = Timestamp("timestamp-millis" if kind.unit in ("s", "ms") else "timestamp-micros")
     if kind.unit == "s" and DIGITS.fullmatch(cell):
-        return logical.shown(int(cell) * 1000)
+        return logical.shown(_count_since_1970(cell, kind, per_second=1) * 1000)
     if kind.unit == "ns" and DIGITS.fullmatch(cell):
-        return int(cell)
+        return _count_since_1970(cell, kind, per_second=10**9)
     if kind.unit == "ns" and (finest := NANOSECONDS.search(cell)):
         coarse = Cell(cell[: finest.start()] + cell[finest.end() :])
         seconds, microseconds = divmod(logical.stored(coarse), 10**6)
