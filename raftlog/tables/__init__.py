@@ -15,7 +15,7 @@ confinement.py  keeps a query from files and addresses                   duckdb_
 query_thread.py waits for DuckDB, and interrupts it                      sql_text.py     statements, SHOW TABLES and `_headers['name']`
 sql_csv.py      the local CSV files of a query                           sql_completion.py  completes names in the shell
 sql_times.py    the times that DuckDB can't compute with           sql_uses.py     the columns that a query uses as numbers
-sql_strings.py  keeps numbers from being compared as text                sql_overflow.py the column at which a query overflows
+sql_overflow.py the column at which a query overflows
 
 Writing
 writing.py      rows as records                                          rows.py         Arrow's values as JSON

@@ -63,13 +63,8 @@ class Decoder:
         declared: Places = frozenset(),
         option: Callable[[str], str] | None = None,
         is_for_sql: bool = False,
-        check: Callable[[pa.StructArray], None] = lambda rows: None,
     ) -> None:
-        """`is_whole` means that records without a schema are not JSON. `option` spells the declaration that a misfit needs.
-
-        `check` gets the rows of each batch, and may raise ClientError.
-        """
-        self._check = check
+        """`is_whole` means that records without a schema are not JSON. `option` spells the declaration that a misfit needs."""
         self.has_fields = has_fields and not is_whole  # False if the one column is the whole value, also with a schema.
         self.type = with_simple_types(kind, lambda each: pa.string() if each == MIXED else each)
         self._kind, self._origin, self._is_whole = kind, origin, is_whole
@@ -94,7 +89,6 @@ class Decoder:
         found = pa.concat_arrays([piece.columns for piece in pieces] or [pa.array([], stored(self.type))])
         if len(pieces) != 1 or start < len(raw):
             found = found.take(pa.array(places, mask=places < 0))
-        self._check(found)
         columns = [column.cast(field.type) for column, field in zip(found.flatten(), self.type, strict=True)]
         for index in self._time_columns:
             columns[index] = self._within_sql(columns[index], self.type[index].name, reasons)

@@ -18,7 +18,6 @@ from raftlog.records.declared_types import Place, text_of_place
 from raftlog.records.formats.problems import BeyondLimit, Mismatch
 from raftlog.records.formats.values import parsed
 from raftlog.records.registry_access import HiddenRegistry
-from raftlog.text import exact_json
 
 from .cursor import as_text
 from .declared import Declared
@@ -27,14 +26,12 @@ from .formats.connect_decimals import places_of_decimals
 from .formats.evolution import Renaming, evolved_type, renamings_between, with_plain_json
 from .formats.inference import Guess
 from .formats.misfits import ROOMY_DECIMAL, declaration_of
-from .formats.number_strings import NumberStrings
 from .formats.places import covers, simple_types, type_at, with_type_at
 from .formats.times import TIME, Times
 from .formats.types import JSON, MIXED, NO_FIELDS, UNKNOWN, VALUE, Type, common_type, finished, is_number
 from .misspellings import misspellings
 from .origin import DECLARED, ID_BYTES, Origin, binary_format, has_header, kind_of, shape_of
 from .scan import ROWS_MAX, Offsets, Scanner, count_of
-from .sql_strings import ComparedText
 from .sql_uses import name_in_query
 
 if TYPE_CHECKING:
@@ -80,7 +77,6 @@ class Survey:
         self._messages: dict[str, None] = {}  # The Protobuf messages that the sample has.
         self._json, self._times = Guess(), Times()
         self._plain_numbers = Guess()  # The values that are only a number.
-        self._plain_digits = NumberStrings()  # The same values as text.
         self._count = self._objects = self._numbers = self._framed = 0
         self._is_text, self._has_asked = True, False
         self.is_structured = False  # Set it before `add` if the records are known not to be text or bytes. Then no majority is needed.
@@ -150,7 +146,6 @@ class Survey:
                 numbers = [value for value in values if type(value) in (int, Raw)]
                 self._numbers += len(numbers)
                 self._plain_numbers.add(numbers)
-                self._plain_digits.add(list(map(exact_json.text_of, numbers)))
                 self._objects += len(objects)
                 self._json.add(objects)
 
@@ -229,44 +224,29 @@ class Survey:
         has_fields = self._objects > 0 or any(map(origin.is_spread, kinds)) or self._declared.over(NO_FIELDS).names not in ([], [VALUE])
         # Most fields that are nearly always null have text, and JSON would put it in quotes.
         kind = pa.struct({field.name: finished(field.type, unknown=pa.string()) for field in self._declared.over(found)})
+        kind = self._with_mixed_resolved(kind, option, warn, is_for_sql=is_for_sql)
         if is_for_sql and option is not None:
             self._warn_of_decimals(kind, option, warn)
-            compared = ComparedText(self._topic, self._declared.uses, option, warn)
-            numbers = self._numbers_in_strings(kind, compared)
-            for place, number in numbers.items():
-                kind = with_type_at(kind, place, number)
-            decoder = partial(decoder, declared=self._declared.places.union(numbers), check=compared.check)
-        kind = self._with_mixed_resolved(kind, option, warn, is_for_sql=is_for_sql)
+            self._warn_of_numbers_in_strings(kind, option, warn)
         return decoder(kind, is_whole=False, has_fields=has_fields)
 
     def _with_plain_numbers(self, whole: Type, option: Callable[[str], str], warn: Callable[[str], None]) -> Type:
         """Values that are mostly numbers are numbers for a query that uses them so. Other queries get their text."""
         if 2 * self._numbers <= self._count:
             return whole
-        uses = self._declared.uses
-        if VALUE in uses.numbers:
+        if VALUE in self._declared.uses.numbers:
             return pa.struct({VALUE: self._plain_numbers.type()})
-        if VALUE in uses.surely_compared:
-            ComparedText(self._topic, uses, option, warn).refuse_quantities((VALUE,), self._plain_digits)
         fix = option(declaration_of((VALUE,), pa.float64()))
         warn(f"{self._topic}: {VALUE} is text, so its numbers are compared as text; {fix} makes numbers")
         return whole
 
-    def _numbers_in_strings(self, kind: Type, compared: ComparedText) -> dict[Place, Type]:
-        """Return the fields of text that a query gets as numbers. `produce --csv` sends such fields."""
-        found = {}
-        of_schemas = self.declared()
+    def _warn_of_numbers_in_strings(self, kind: Type, option: Callable[[str], str], warn: Callable[[str], None]) -> None:
+        """Strings stay strings, because they may be codes. `produce --csv` sends all numbers so, unless they are declared."""
         for place, each in simple_types(kind):
-            is_text = each in (pa.string(), MIXED) and not covers(self._declared.places, place)
-            if not is_text or name_in_query(place) not in self._declared.uses.compared:
-                continue
-            of_schema = type_at(of_schemas, place)
-            if of_schema == pa.string():  # A schema has chosen text, as a declaration does.
-                if self._json.strings_at(place).are_quantities:
-                    compared.warn_of_text(place)
-            elif (number := compared.number_type(place, self._json)) is not None:
-                found[place] = common_type(number, of_schema) if is_number(of_schema) else number
-        return found
+            is_compared = each == pa.string() and name_in_query(place) in self._declared.uses.compared
+            if is_compared and self._json.has_numbers_in_strings(place) and not covers(self._declared.places, place):
+                fix = option(declaration_of(place, pa.float64()))
+                warn(f"{self._topic}: {text_of_place(place)} has numbers in strings, which are compared as text; {fix} makes numbers")
 
     def _warn_of_misspelt(self, found: Type, warn: Callable[[str], None]) -> None:
         for name, similar in misspellings(self._declared.columns, found):

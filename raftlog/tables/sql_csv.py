@@ -20,7 +20,7 @@ from raftlog.text.tables import Table
 
 from .columns import distinct
 from .sql_text import quoted_name, quoted_string
-from .sql_uses import ColumnUses, TableUses
+from .sql_uses import ColumnUses
 
 CSV_NAME: Final = re.compile(r"(?i).+\.[ct]sv(\.(gz|zst|xz|bz2|lz4|zip))?")
 UNNAMED: Final = "column0"  # DuckDB's name for a first column without one, such as the index of pandas.
@@ -61,9 +61,10 @@ def csv_views(database: Any, names: Iterable[str], words: Set[str], uses: Column
             schema, alias = f"raftlog_csv_{number}", path.name.strip(".").partition(".")[0]
             views[name] = f"{schema}.{quoted_name(alias)}"
             database.execute(f"create schema {schema}; create view {views[name]} as {copy.query}").fetchall()
+            numbers = uses.of_table(name).numbers
             casts = []
             for column in sorted(copy.number_columns & _text_columns(database, schema)):
-                kind = _number_type(database, views[name], name, column, uses.of_table(name), warn)
+                kind = _number_type(database, views[name], name, column, warn) if column.lower() in numbers else None
                 if kind is not None:
                     casts.append(f"try_cast({quoted_name(column)} as {kind}) as {quoted_name(column)}")
                 elif column.lower() in words:
@@ -80,19 +81,17 @@ def _keep_casts_from_reader(database: Any) -> None:
         database.execute("set disabled_optimizers = 'type_pushdown'").fetchall()
 
 
-def _number_type(database: Any, view: str, file: str, column: str, uses: TableUses, warn: Callable[[str], None]) -> str | None:
-    """Return the type for the numbers in a column of text, or None if it stays text. Warn of the other cells, which become null.
+def _number_type(database: Any, view: str, file: str, column: str, warn: Callable[[str], None]) -> str | None:
+    """Return the type for the numbers in a column of text, or None if they are codes. Warn of the other cells, which become null.
 
-    Raises InvalidArgument if one of those is a number, too, or if the query also needs the text.
+    Raises InvalidArgument if one of those is a number, too.
     """
-    if column.lower() not in uses.numbers | uses.surely_compared:
-        return None
     name = quoted_name(column)
     query = f"""
         select
             bool_or(regexp_matches(cell, '^0[0-9]')),
             bool_and(is_odd or (regexp_full_match(cell, '[+-]?[0-9]+') and try_cast(cell as bigint) is not null)),
-            count(distinct length(cell)) filter (not is_odd) = 1,
+            bool_or(is_odd and regexp_matches(cell, '[0-9]')),
             any_value(cell) filter (is_odd and regexp_full_match(cell, ?)),
             count(*) filter (is_odd),
             min(place) filter (is_odd),
@@ -100,20 +99,16 @@ def _number_type(database: Any, view: str, file: str, column: str, uses: TableUs
         from (select row_number() over () as place, {name} as cell, try_cast({name} as double) is null as is_odd from {view})
         where cell is not null
     """
-    ((has_codes, is_whole, has_one_length, odd_number, odd_count, first_row, first_cell),) = database.execute(query, [NUMBER.pattern]).fetchall()
-    needs_text = column.lower() not in uses.numbers
-    if has_codes or (needs_text and is_whole and has_one_length):
+    ((has_codes, is_whole, has_odd_digits, odd_number, odd_count, first_row, first_cell),) = database.execute(query, [NUMBER.pattern]).fetchall()
+    if has_codes:
         return None
     if odd_number is not None:
         raise InvalidArgument(
             f"{file}: {column} has numbers such as {quoted(odd_number)}, which would be compared as text; "
             f"convert them, as with replace({name}, ',', '.')::double, or write {name}::varchar"
         )
-    if needs_text:
-        raise InvalidArgument(
-            f"{file}: {column} has numbers that this query would compare as text; "
-            f"try_cast({name} as double) compares numbers, and {name}::varchar compares text"
-        )
+    if has_odd_digits:  # A cell such as `12a` is a code, and not a word for a missing number.
+        return None
     if odd_count:
         warn(
             f"{file}: {column} is null in {counted(odd_count, 'row')} without a number. "

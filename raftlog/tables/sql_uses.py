@@ -16,7 +16,6 @@ Node: TypeAlias = dict[str, Any]  # A part of a query that DuckDB has parsed.
 NUMBER_FUNCTION: Final = re.compile(
     r"[-+*/%^]|//|\*\*|min|max|least|greatest|sum|avg|mean|median|abs|round|floor|ceil|(approx_)?quantile\w*|stddev\w*|var_\w+|variance"
 )
-BY_ORDER: Final = re.compile(r"min|max|least|greatest|median|quantile(_disc)?")  # These also take text.
 ARITHMETIC: Final = re.compile(r"[-+*]|abs|stddev\w*|var_\w+|variance")  # These may overflow.
 SAME_VALUE: Final = ("nullif", "ifnull", "trim")
 BY_SECOND_ARGUMENT: Final = ("arg_min", "arg_max", "argmin", "argmax", "min_by", "max_by")
@@ -36,9 +35,6 @@ class TableUses(NamedTuple):
 
     compared: frozenset[str] = frozenset()  # It sorts these, compares them by size, or computes.
     numbers: frozenset[str] = frozenset()  # It does not also cast these, or use them as text.
-    surely_compared: frozenset[str] = frozenset()  # No expression has taken one of these names.
-    computed: frozenset[str] = frozenset()  # It does with these what text does not allow.
-    compared_with_strings: frozenset[str] = frozenset()  # It has a number in quotes as a limit.
 
 
 def name_in_query(place: Place) -> str:
@@ -54,24 +50,15 @@ class ColumnUses:
         self._topics = {topic.lower() for topic in topics}
         self._as_numbers: set[Reference] = set()
         self._as_text: set[Reference] = set()
-        self._computed: set[Reference] = set()
-        self._with_strings: set[Reference] = set()
         self._in_arithmetic: set[str] = set()
         self._aliases: dict[str, str] = {}
-        self._expression_names: set[str] = set()
         self._tables: defaultdict[str, set[str]] = defaultdict(set)  # By their aliases.
         self._references: dict[int, Reference] = {}  # By their starts in the text.
         self._bare_starts: set[int] = set()
 
     def of_table(self, table: str) -> TableUses:
         compared = self._names(self._as_numbers, table)
-        return TableUses(
-            compared=compared,
-            numbers=compared - self._names(self._as_text, table),
-            surely_compared=compared - self._expression_names,
-            computed=self._names(self._computed, table),
-            compared_with_strings=self._names(self._with_strings, table),
-        )
+        return TableUses(compared=compared, numbers=compared - self._names(self._as_text, table))
 
     def is_in_arithmetic(self, name: str) -> bool:
         return name in self._with_originals(self._in_arithmetic)
@@ -103,18 +90,9 @@ class ColumnUses:
         elif any(map(_is_word, operands)) or node.get("class") == "CAST":
             self._as_text.update(_references_of(operands))
         elif NUMBER_FUNCTION.fullmatch(function) or is_comparison:
-            self._add_comparison(operands, needs_numbers=not is_comparison and not BY_ORDER.fullmatch(function))
+            self._as_numbers.update(_references_of(operands))
         elif function and function not in ANY_TYPE_FUNCTIONS:
             self._as_text.update(_references_of(operands))
-
-    def _add_comparison(self, operands: list[Node], *, needs_numbers: bool) -> None:
-        references = _references_of(operands)
-        kinds = {operand["literal"].get("kind") for operand in operands if operand.get("literal")}
-        self._as_numbers.update(references)
-        if "STRING" in kinds:
-            self._with_strings.update(references)
-        if needs_numbers or kinds - {"STRING"}:
-            self._computed.update(references)
 
     def _add_names(self, node: Node) -> None:
         alias = str(node.get("alias") or "").lower()
@@ -124,13 +102,6 @@ class ColumnUses:
                 self._tables[alias or table].add(table)
         elif alias and node.get("class") == "COLUMN_REF":
             self._aliases[alias] = _reference_of(node).name
-        elif alias and node.get("class"):
-            # `max(price) as price` still compares the column, but `price::double as price` does not.
-            compared = _references_of(_operands_of(node)) if BY_ORDER.fullmatch(_function_of(node)) else []
-            if alias not in (reference.name for reference in compared):
-                self._expression_names.add(alias)
-        self._expression_names.update(str(each["key"]).lower() for each in node.get("replace_list") or ())
-        self._expression_names.update(name.lower() for name in node.get("column_name_alias") or ())
 
     def _add_starts(self, node: Node) -> None:
         if node.get("class") == "COLUMN_REF" and "query_location" in node:

@@ -1,10 +1,9 @@
-"""A query compares numbers as numbers or stops, and an extreme number does not fail it."""
+"""A query keeps text as it is or warns, and an extreme number does not fail it."""
 
 from __future__ import annotations
 
 import json
 from collections.abc import Callable
-from decimal import Decimal
 from pathlib import Path
 from typing import Any
 
@@ -76,67 +75,22 @@ def prices(topic_with: TopicWith) -> str:
     return topic
 
 
-def test_quantities_from_a_csv_are_numbers(prices: str) -> None:
-    found, warning = sql(f"select max(price) from {prices}")
-    assert found == [100]
-    assert "--types price=string keeps the text" in warning
-    assert "offset 3" in warning
-    assert sql(f"select sum(price) from {prices} where id < 5")[0] == [Decimal("109.5")]
-    assert sql(f"select id from {prices} order by all")[0] == [1, 2, 3, 10]
-    assert sql(f"select max(coalesce(price, '0')) as price from {prices}")[0] == [100]
-    assert sql(f"select count(*) from {prices} where plz > 50000")[0] == [2]
+def test_quantities_in_strings_get_a_warning(prices: str) -> None:
+    warning = sql(f"select max(price) from {prices}")[1]
+    assert "price has numbers in strings, which are compared as text; --types price=double" in warning
+    assert sql(f"select max(price) from {prices}", "--types", "price=double")[0] == [100]
+    assert sql(f"select max(try_cast(price as double)) from {prices}") == ([100], "")
 
 
-def test_codes_and_other_uses_keep_their_text(prices: str, topic_with: TopicWith) -> None:
-    other = topic_with(*objects("id", 1, 10))
-    for query, expected in {
-        "select zip from {} order by zip": ["01234", "1", "5", "99999"],
-        "select max(plz) from {}": ["99999"],
-        "select price from {} where price = '9.50'": ["9.50"],
-        "select max(id::varchar) from {}": ["3"],
-        "select max(try_cast(price as double)) from {}": [100],
-        f"select p.id from {{}} p join {other} o on p.id = o.id::text order by o.id": ["1", "10"],
-    }.items():
-        assert sql(query.format(prices)) == (expected, "")
-    assert sql(f"select max(id) from {prices}", "--types", "id=string") == (["3"], "")
-    assert sql(f"select id::int as id from {prices} order by id")[0] == [1, 2, 3, 10]
-    assert sql(f"select max(id) from (select * replace (id::int as id) from {prices})")[0] == [10]
+@pytest.mark.parametrize("texts", [["1.1", "1.10", "9.50"], ["+4917", "+49171", "0171"], ["12", "12a", "7"]])
+def test_sorting_keeps_the_characters_of_strings(texts: list[str], topic_with: TopicWith) -> None:
+    topic = topic_with(*objects("x", *reversed(texts)))
+    assert sql(f"select x from {topic} group by x order by x")[0] == texts
 
 
-@pytest.mark.parametrize(
-    ("values", "query"),
-    [
-        (["9.50", "100.00", "n/a"], "select max(x) as x from {} where x <> 'n/a'"),
-        (["9.50", "100.00", ""], "select max(nullif(x, '')) from {}"),
-        (["9.50", "100.00", "1,300.25"], "select max(x) from {}"),
-        (["7", "8", "100", "8", "9"], "select max(x) from {}"),
-        ([None, "9.50", "100.00", None], "select max(x) from {}"),
-    ],
-)
-def test_a_query_stops_if_it_would_compare_text(values: list[Any], query: str, topic_with: TopicWith) -> None:
-    topic = topic_with(*objects("x", *values))
-    sample = "2" if len(values) > 3 else "10"
-    refused = refusal(query.format(topic), "--sample", sample)
-    assert "x has numbers that this query would compare as text" in refused
-    assert "--types x=double or try_cast(x as double) compares numbers" in refused
-    assert sql(f"select max(x) from {topic}", "--types", "x=double")[0] == [100]
-
-
-def test_plain_values_and_files_stop_too(topic_with: TopicWith, tmp_path: Path) -> None:
-    (path := tmp_path / "a.csv").write_text("id,value\n1,9\n2,100\n3,n/a\n")
-    for table in (topic_with("9", "100", "n/a"), f"'{path}'"):
-        assert "would compare as text" in refusal(f"select max(value) from {table} where value <> 'n/a'")
-
-
-def test_numbers_in_lists_and_unions(topic_with: TopicWith, admin: Admin, tmp_path: Path) -> None:
-    items = topic_with(*objects("items", [{"price": "9.50"}, {"price": "100.00"}]))
-    assert sql(f"select max(i.price) from (select unnest(items) i from {items})")[0] == [100]
-    union = topic_with()
-    schema = avro_file(tmp_path, x=["null", "string", "long"], code="string")
-    rows = [{"x": 9, "code": "9"}, {"x": 100, "code": "100"}]
-    admin.produce(union, map(json.dumps, rows), registry="local", schema=schema)
-    assert "--types x=double" in refusal(f"select max(x) from {union}")
-    assert sql(f"select max(code) from {union}")[0] == ["9"]
+def test_sorting_keeps_the_codes_of_a_file(prices: str, tmp_path: Path) -> None:
+    (path := tmp_path / "a.csv").write_text("sku,count\n7,1\n12,1\n8,1\n12a,1\n")
+    assert sql(f"select sku from '{path}' order by sku")[0] == ["12", "12a", "7", "8"]
 
 
 @pytest.mark.parametrize("stray", ["n/a", "7", True, {"a": 1}])

@@ -80,9 +80,9 @@ def test_bytes_that_are_declared_as_text_must_be_text(avro_topic: Callable[..., 
 
 def test_numbers_do_not_become_text_without_a_word(topic_with: TopicWith) -> None:
     plain = topic_with("9", "100")
-    assert "--types value=double makes numbers" in sql(f"select value from {plain} where value like '1%'")[1]
+    assert "--types value=double makes numbers" in sql(f"select max(value) from {plain} where value like '1%'")[1]
     strings = topic_with(*objects("x", "9.50", "100.00", "", "n/a"))
-    assert sql(f"select max(x) from {strings}")[0] == [100]
+    assert "x has numbers in strings, which are compared as text; --types x=double" in sql(f"select max(x) from {strings}")[1]
     assert sql(f"select x from {strings} where x = '9.50'") == (["9.50"], "")
     assert sql(f"select max(value) from {plain}", "--types", "value=double") == ([100], "")
     rare = topic_with(*objects("x", None, None, 9.5, None, None))

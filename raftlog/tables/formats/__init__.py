@@ -12,5 +12,4 @@ connect_decimals.py  the decimals that Kafka Connect stores as a struct or as by
 json_schema.py    the types of a JSON Schema
 json_values.py    JSON in a column of a given type, with a fast path
 inference.py      the types of JSON without a schema
-number_strings.py whether strings are quantities, codes or other text
 """

@@ -9,7 +9,7 @@ from collections import Counter, defaultdict
 from collections.abc import Sequence
 from decimal import Decimal
 from itertools import chain
-from typing import Any
+from typing import Any, Final
 
 import pyarrow as pa
 from msgspec import Raw
@@ -19,9 +19,10 @@ from raftlog.records.declared_types import ITEM, Place
 from raftlog.records.formats.problems import Mismatch
 from raftlog.records.formats.values import NOT_FINITE_NAMES, decimal_of
 
-from .number_strings import NumberStrings
-from .simple_values import DATE, DOUBLE_WHOLE_MAX, INT64, TIME, exact_double
-from .types import DECIMAL_DIGITS_MAX, DEPTH_MAX, FIELDS_MAX, JSON, MIXED, NESTED_FIELDS_MAX, UNKNOWN, Type, common_type, fields_of
+from .simple_values import DATE, DOUBLE_WHOLE_MAX, INT64, PLAIN_NUMBER, TIME, exact_double
+from .types import DECIMAL_DIGITS_MAX, DEPTH_MAX, FIELDS_MAX, JSON, MIXED, NESTED_FIELDS_MAX, UNKNOWN, Type, fields_of
+
+VOTERS_MAX: Final = 100  # So many strings of each batch decide whether a field has numbers in strings.
 
 
 class Guess:
@@ -39,8 +40,7 @@ class Guess:
         self._has_nanoseconds = False
         self._is_not_finite = True  # Each string is the name of a number.
         self._whole_digits = self._scale = 0
-        self._strings = NumberStrings()
-        self._in_strings: Guess | None = None  # The numbers that the strings have.
+        self._number_votes = 0  # The strings that are numbers, less the other ones.
 
     def add(self, values: Sequence[Any]) -> None:
         """Take values of `exact_json.loads`."""
@@ -56,7 +56,7 @@ class Guess:
                 self._item.add(list(chain.from_iterable(alike)))
             elif form is str:
                 self._is_not_finite = self._is_not_finite and NOT_FINITE_NAMES.issuperset(alike)
-                self._add_strings(alike)
+                self._number_votes += sum(1 if PLAIN_NUMBER.fullmatch(text) else -1 for text in alike[:VOTERS_MAX] if text)
                 self._is_date = self._is_date and all(map(DATE.fullmatch, alike))
                 times = list(map(TIME.fullmatch, alike)) if self._is_time and TIME.fullmatch(alike[0]) else [None]
                 self._is_time = all(times)
@@ -81,11 +81,6 @@ class Guess:
             values[name].append(value)
         for name in filter(self._fields.__contains__, names):
             self._fields[name].add(values[name])
-
-    def _add_strings(self, texts: Sequence[str]) -> None:
-        if numbers := self._strings.add(texts):
-            self._in_strings = self._in_strings or Guess()
-            self._in_strings.add([int(text) if text.lstrip("+-").isdecimal() else Raw(text.encode()) for text in numbers])
 
     def _add_numbers(self, numbers: Sequence[Any]) -> None:
         for number in numbers:
@@ -124,8 +119,9 @@ class Guess:
         """True if a field has values of more than one of JSON's types."""
         return len({int if form is Raw else form for form in self._at(place)._forms}) > 1
 
-    def strings_at(self, place: Place) -> NumberStrings:
-        return self._at(place)._strings
+    def has_numbers_in_strings(self, place: Place) -> bool:
+        """True if most strings of a field are numbers."""
+        return self._at(place)._number_votes > 0
 
     def surplus_of_numbers(self, place: Place) -> int:
         """Return how many more values of a field are numbers than anything else."""
@@ -133,12 +129,11 @@ class Guess:
         return 2 * (forms[int] + forms[Raw]) - forms.total()
 
     def type_of_numbers(self, place: Place) -> Type:
-        """Return the type for the numbers of a field, also for those in strings, or UNKNOWN."""
+        """Return the type for the numbers of a field, or UNKNOWN if it has none."""
         guess = self._at(place)
-        kind = UNKNOWN if guess._in_strings is None else guess._in_strings.type()
         if guess._forms[int] or guess._forms[Raw]:
-            return common_type(kind, guess._number_type(is_whole=not guess._forms[Raw]))
-        return kind
+            return guess._number_type(is_whole=not guess._forms[Raw])
+        return UNKNOWN
 
     def _at(self, place: Place) -> Guess:
         if not place:
