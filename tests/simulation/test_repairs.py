@@ -318,6 +318,20 @@ def test_a_segment_that_was_removed_with_its_indexes_gets_its_aborted_transactio
     with_cluster(scenario)
 
 
+@pytest.mark.parametrize("ending", ["stop", "kill"])
+def test_the_removed_first_segment_of_a_compacted_log_comes_back(ending: str) -> None:
+    async def scenario(cluster: Cluster) -> None:
+        path = cluster.log(3, COMPACTED).segments.from_offset(0)[0].path()
+        await getattr(cluster, ending)(3)
+        cluster.disks[3].remove(path)
+        cluster.start(3)
+        await cluster.wait_until_ready()
+        await require_whole(cluster, COMPACTED)
+        assert cluster.log(3, COMPACTED).log_start_offset == 0
+
+    with_cluster(scenario)
+
+
 @pytest.mark.parametrize("is_damage_known", [True, False], ids=["known", "new"])
 def test_a_segment_that_lacks_a_batch_gets_its_aborted_transactions_back(is_damage_known: bool) -> None:
     async def scenario(cluster: Cluster) -> None:

@@ -100,7 +100,8 @@ class LostSegments:
         """Close the offsets before the last segment that are gone."""
         log = self.log
         if self.config.compacts:  # The layout of each segment says where the next one begins.
-            if self.directory.was_closed_cleanly:
+            # After a crash, the stored start may be older than a deletion by the retention.
+            if self.directory.was_closed_cleanly or not self.config.deletes:
                 await self._close_lost_start(log.earliest_offset)
         elif log.topic_partition in self.directory.holed:
             self._suspect_short_segments()
