@@ -27,6 +27,7 @@ UNNAMED: Final = "column0"  # DuckDB's name for a first column without one, such
 PLAIN_CSV: Final = """header = false, delim = ',', quote = '"', escape = '"', comment = '', skip = 0, sample_size = -1"""
 # A number as people write it, also with a currency or a decimal comma. Leading zeros mean a code.
 NUMBER: Final = re.compile(r"[$€£]?[+-]?(0|[1-9][0-9]*)([.,' ][0-9]{3})*([.,][0-9]+)? ?[$€£%]?")
+CODE: Final = "^(0[0-9]|[+][0-9]+$)"  # A number would lose the zero of a zip code, and the plus of a phone number.
 VOTING_ROWS_MAX: Final = 1000  # So many rows decide whether a column is meant to have numbers.
 
 
@@ -89,7 +90,7 @@ def _number_type(database: Any, view: str, file: str, column: str, warn: Callabl
     name = quoted_name(column)
     query = f"""
         select
-            bool_or(regexp_matches(cell, '^0[0-9]')),
+            bool_or(regexp_matches(cell, '{CODE}')),
             bool_and(is_odd or (regexp_full_match(cell, '[+-]?[0-9]+') and try_cast(cell as bigint) is not null)),
             bool_or(is_odd and regexp_matches(cell, '[0-9]')),
             any_value(cell) filter (is_odd and regexp_full_match(cell, ?)),

@@ -93,6 +93,11 @@ def test_sorting_keeps_the_codes_of_a_file(prices: str, tmp_path: Path) -> None:
     assert sql(f"select sku from '{path}' order by sku")[0] == ["12", "12a", "7", "8"]
 
 
+def test_comparing_keeps_the_phone_numbers_of_a_file(prices: str, tmp_path: Path) -> None:
+    (path := tmp_path / "a.csv").write_text("id,phone\n1,+4930123\n2,+1415555\n3,+4917012\n")
+    assert sql(f"select phone from '{path}' where phone >= '+49' and phone < '+50' order by phone")[0] == ["+4917012", "+4930123"]
+
+
 @pytest.mark.parametrize("stray", ["n/a", "7", True, {"a": 1}])
 def test_stray_json_leaves_the_numbers_of_a_schema(stray: Any, topic_with: TopicWith, admin: Admin, tmp_path: Path) -> None:
     topic = topic_with(*objects("x", stray))
