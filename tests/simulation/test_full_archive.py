@@ -12,6 +12,7 @@ import pytest
 
 from raftlog.broker.tiering.claim import keeper_of
 from raftlog.broker.tiering.freeing import PREVIEW_BYTES_MAX
+from raftlog.broker.tiering.recorder import Recorder
 from raftlog.doctor.checks.archive import check_archive
 from raftlog.errors import InvalidRequest, StoreFull
 from raftlog.protocol.archive_questions import FREE, FREE_MOMENTS, FREE_UNNEEDED, FREEABLE, FREED, Answer
@@ -22,7 +23,7 @@ from raftlog.testing.simulation.memory_store import MemoryStore, StoreClient
 from raftlog.text.display import iso_time
 from tests.simulation.cluster.planting import around
 from tests.simulation.cluster.tiering.backup import read_backup
-from tests.simulation.cluster.tiering.programs import TIERED, Program
+from tests.simulation.cluster.tiering.programs import COPIED, TIERED, Program
 from tests.simulation.cluster.tiering.scenes import TOPIC, Scene, on_stage
 from tests.simulation.test_archive_advice import answer
 from tests.simulation.test_archive_figure import facts, until_archived
@@ -177,6 +178,45 @@ async def test_a_mistake_after_the_preview_can_be_undone(scene: Scene, tmp_path:
     restored = {each.name.topic: (each.start_offset, each.end_offset) for each in survey.all()}
     assert restored == {TOPIC: (6, 12), "later": (0, 1)}
     assert not [key for key in scene.store.objects if TOPIC in key and scene.written[0][1] in scene.store.objects[key]]
+
+
+@pytest.mark.parametrize("change", ["deleted", "purged", "written"])
+@on_stage(archive_history_ms=3_600_000)
+async def test_no_moment_that_was_under_way_during_the_preview_stays_without_its_records(scene: Scene, tmp_path: Path, change: str) -> None:
+    """The topic `young` is in that moment, but not in the one before it."""
+    await fill(scene, {})
+    before = (await list_moments(scene.store.client()))[-1]
+    program = Program(scene)
+    is_released = asyncio.Event()
+
+    async def slow(right, *arguments):
+        await is_released.wait()
+        await right(*arguments)
+
+    with around(Recorder, "_write", slow):
+        await program.create("young", COPIED)
+        await program.write("young", [(None, b"first")])
+        await asyncio.sleep(SETTLED_S)
+        if change == "deleted":
+            await program.delete("young")
+        elif change == "purged":
+            await program.purge("young", 1)
+        else:
+            await program.write("young", [(None, b"second")])
+        await asyncio.sleep(SETTLED_S)
+        preview = await answer(scene, FREEABLE)
+        assert "young" in preview.lines[-1]
+        is_released.set()
+        await asyncio.sleep(SETTLED_S)
+    young_keys = {key for key in scene.store.objects if "young" in key and key.endswith((".head", ".log"))}
+    for order in (FREE_UNNEEDED, FREE, FREE_MOMENTS):
+        await free(scene, f"{order} {preview.preview_id}")
+        moments = await list_moments(scene.store.client())
+        assert moments[0] == before
+        for moment in moments:
+            survey = await survey_of(scene, dict(scene.store.objects), tmp_path, Selection(at=moment.time_ms, verifies=True))
+            assert (survey.losses, survey.damaged_moments) == ([], []), order
+    assert (young_keys <= scene.store.objects.keys()) == (change != "deleted")
 
 
 @on_stage(archive_history_ms=3_600_000)

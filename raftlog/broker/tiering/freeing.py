@@ -31,7 +31,7 @@ from raftlog.broker.tiering.previews import Shown
 from raftlog.broker.tiering.removals import SEGMENTS_PER_STEP, Removals
 from raftlog.core.tiering import records
 from raftlog.core.tiering.copies import COPIES, HEAD, Listing, Stamp, copy_key, head_stamps
-from raftlog.core.tiering.moments import Cut, Moment, MomentId
+from raftlog.core.tiering.moments import Moment, MomentId
 from raftlog.core.tiering.objects import key_of, topic_of
 from raftlog.core.tiering.segments import RemoteName, RemoteSegment, SegmentState
 from raftlog.errors import ObjectDamaged, ObjectMissing, StoreError
@@ -131,19 +131,23 @@ class Freeing:
             items += [item for item in topics if shown is None or item.topic_id in shown.topics]
         cuts = {} if kept is None else kept.cuts_by_partition()
         listings = await list_copies(archive.store)
+        heads = {} if kept is None else await self._first_heads(kept, given_up={key for item in items for key in item.keys})
         for partition in list(self._replicas.hosted()):
             if (copy := self._copies.of(partition)) is not None:
                 led = copy.led
-                cut = cuts.get((led.name.topic_id, led.name.partition))
+                key = (led.name.topic_id, led.name.partition)
+                cut = cuts.get(key)
                 start_offset = led.partition.log.earliest_offset
                 if spares_moment:
                     start_offset = min(start_offset, 0 if cut is None else cut.start_offset)
                 if shown is not None:
                     start_offset = min(start_offset, shown.end_offsets.get(led.name, 0))
                 items += self._deleted_segments(led, start_offset)
-                # Without its head, nothing tells which pieces of a copy are needed. All stay.
-                with suppress(ObjectDamaged, ObjectMissing):
-                    items += await self._old_pieces(led, listings.get(led.name, {}), cut, start_offset, shown)
+                # A copy that no moment has yet may be needed by one that is under way.
+                if not spares_moment or key in heads:
+                    # Without its head, nothing tells which pieces of a copy are needed. All stay.
+                    with suppress(ObjectDamaged, ObjectMissing):
+                        items += await self._old_pieces(led, listings.get(led.name, {}), heads.get(key), start_offset, shown)
             await asyncio.sleep(0)
         return items, kept
 
@@ -159,12 +163,32 @@ class Freeing:
                 with suppress(ObjectDamaged, ObjectMissing):
                     kept = await read_moment(self._archive.store, moment_id)
                     if not shown.is_needed_by(kept):
-                        return _giving_up(moments[:place]), kept
+                        return _giving_up(moments[:place] + await self._needing(shown, moments[place + 1 : -1])), kept
         for place in reversed(range(len(moments))):
             with suppress(ObjectDamaged):
                 kept = await read_moment(self._archive.store, moments[place])
                 return _giving_up(moments[:place]), kept
         return [], None
+
+    async def _needing(self, shown: Shown, moments: Sequence[MomentId]) -> list[MomentId]:
+        """A moment that was under way during the preview may have a partition that the one before it lacks."""
+        found: list[MomentId] = []
+        for moment_id in moments:
+            with suppress(ObjectDamaged, ObjectMissing):
+                if shown.is_needed_by(await read_moment(self._archive.store, moment_id)):
+                    found.append(moment_id)
+        return found
+
+    async def _first_heads(self, kept: Moment, *, given_up: set[str]) -> dict[tuple[TopicId, int], Stamp]:
+        """Return the oldest head of each copy that this moment has, or a later one whose key is not `given_up`."""
+        heads = {(cut.topic_id, cut.partition): cut.head for cut in kept.cuts if cut.head is not None}
+        for moment_id in await list_moments(self._archive.store):
+            if moment_id > kept.id and moment_id.key not in given_up:
+                with suppress(ObjectDamaged, ObjectMissing):
+                    for cut in (await read_moment(self._archive.store, moment_id)).cuts:
+                        if cut.head is not None:
+                            heads.setdefault((cut.topic_id, cut.partition), cut.head)
+        return heads
 
     async def _deleted_topics(self, spared: Moment | None) -> list[_Item]:
         """A topic that was deleted while the store was full has no note yet.
@@ -221,15 +245,15 @@ class Freeing:
         is_allowed = partial(_is_sure, led)
         return [_Item(text=text, name=led.name, segments=segments, end_offset=end_offset, is_allowed=is_allowed)]
 
-    async def _old_pieces(self, led: Led, listing: Listing, cut: Cut | None, start_offset: Offset, shown: Shown | None) -> list[_Item]:
+    async def _old_pieces(self, led: Led, listing: Listing, first_head: Stamp | None, start_offset: Offset, shown: Shown | None) -> list[_Item]:
         """Find the objects of a copy that only old moments need, and the pieces with only deleted records."""
         stamps = head_stamps(listing)
         if not stamps:
             return []
         # A broker that has started on a full store has not read its head yet.
         kept = newest = led.head or await get_head(self._archive.store, led.name, stamps[0])
-        if cut is not None and cut.head is not None and cut.head < newest.stamp:
-            kept = await get_head(self._archive.store, led.name, cut.head)
+        if first_head is not None and first_head < newest.stamp:
+            kept = await get_head(self._archive.store, led.name, first_head)
         named = {*kept.named(), *newest.named()}
         needless: set[Stamp] = {stamp for stamp, _ in listing if stamp < kept.stamp} - named
         deleted = [piece for piece in (*kept.pieces, *newest.pieces) if piece.end_offset <= start_offset]
