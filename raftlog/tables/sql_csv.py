@@ -12,6 +12,7 @@ from typing import Any, Final, NamedTuple
 
 from raftlog.client.errors import InvalidArgument, file_error
 from raftlog.records.formats.problems import quoted
+from raftlog.records.formats.values import NULL_WORDS
 from raftlog.records.input import lines_from, opened
 from raftlog.text.decoding import NotText
 from raftlog.text.display import counted
@@ -92,7 +93,7 @@ def _number_type(database: Any, view: str, file: str, column: str, warn: Callabl
         select
             bool_or(regexp_matches(cell, '{CODE}')),
             bool_and(is_odd or (regexp_full_match(cell, '[+-]?[0-9]+') and try_cast(cell as bigint) is not null)),
-            bool_or(is_odd and regexp_matches(cell, '[0-9]')),
+            bool_or(is_odd and regexp_matches(cell, '[[:alnum:]]') and not list_contains(?, lower(trim(cell)))),
             any_value(cell) filter (is_odd and regexp_full_match(cell, ?)),
             count(*) filter (is_odd),
             min(place) filter (is_odd),
@@ -100,7 +101,9 @@ def _number_type(database: Any, view: str, file: str, column: str, warn: Callabl
         from (select row_number() over () as place, {name} as cell, try_cast({name} as double) is null as is_odd from {view})
         where cell is not null
     """
-    ((has_codes, is_whole, has_odd_digits, odd_number, odd_count, first_row, first_cell),) = database.execute(query, [NUMBER.pattern]).fetchall()
+    ((has_codes, is_whole, has_other_text, odd_number, odd_count, first_row, first_cell),) = database.execute(
+        query, [sorted(NULL_WORDS), NUMBER.pattern]
+    ).fetchall()
     if has_codes:
         return None
     if odd_number is not None:
@@ -108,7 +111,7 @@ def _number_type(database: Any, view: str, file: str, column: str, warn: Callabl
             f"{file}: {column} has numbers such as {quoted(odd_number)}, which would be compared as text; "
             f"convert them, as with replace({name}, ',', '.')::double, or write {name}::varchar"
         )
-    if has_odd_digits:  # A cell such as `12a` is a code, and not a word for a missing number.
+    if has_other_text:  # A cell such as `12a` or `XL` is a value, and not a word for a missing one.
         return None
     if odd_count:
         warn(

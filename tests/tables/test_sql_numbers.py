@@ -88,6 +88,12 @@ def test_sorting_keeps_the_characters_of_strings(texts: list[str], topic_with: T
     assert sql(f"select x from {topic} group by x order by x")[0] == texts
 
 
+@pytest.mark.usefixtures("cluster")
+def test_sorting_keeps_the_words_of_a_file(tmp_path: Path) -> None:
+    (path := tmp_path / "a.csv").write_text("size,count\n38,1\n40,1\n42,1\nXL,1\n")
+    assert sql(f"select size from '{path}' order by size")[0] == ["38", "40", "42", "XL"]
+
+
 def test_sorting_keeps_the_codes_of_a_file(prices: str, tmp_path: Path) -> None:
     (path := tmp_path / "a.csv").write_text("sku,count\n7,1\n12,1\n8,1\n12a,1\n")
     assert sql(f"select sku from '{path}' order by sku")[0] == ["12", "12a", "7", "8"]
