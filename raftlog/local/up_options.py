@@ -53,8 +53,6 @@ class UpOptions:
         if wrong := next((name for name in self.settings if name in OF_ONE_NODE and name not in ALLOWED_FOR_ALL), None):
             instead = f"see --host, --advertise and --base-port, or the files in {self.directory}"
             raise InvalidArgument(f"--set {wrong} would be the same for all nodes; {instead}")
-        if self.secure and self.insecure:
-            raise InvalidArgument("--secure and --insecure exclude each other")
         if self.durable and self.settings.get(FLUSH, "1") != "1":
             raise InvalidArgument(f"--durable means {FLUSH}=1, so it excludes --set {FLUSH}={self.settings[FLUSH]}")
         _check_name(self.place.advertised)

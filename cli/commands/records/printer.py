@@ -84,7 +84,7 @@ def writer(form: str | None, *, pretty: bool, as_json: bool) -> Callable[[Consum
     if as_json or (form is not None and form.lower() in JSON_FORMS):
         return (lambda record: printable(json_line(record).decode()).encode()) if for_terminal else json_line
     if form is not None and len(form) > 1 and form.replace("-", "").isalnum():
-        raise InvalidArgument(f"--format {form} is not known; use csv, json, or a text with fields, such as '%k %v\\n'")
+        print_error(f"warning: --format {form} prints this word for each record; use csv, json, or a text with fields, such as '%k %v\\n'")
     return compile_format(PRETTY if pretty else form or r"%v\n", for_terminal=for_terminal, colour=coloured_json if for_terminal else bytes)
 
 

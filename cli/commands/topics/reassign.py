@@ -71,7 +71,6 @@ def reassign(
         (cancel and is_planned, "--cancel excludes --to-brokers and --replication-factor: partitions return to their previous brokers"),
         ((generate or execute or verify) and not has_target, "give a plan: topics with --to-brokers or --replication-factor, or a file with --plan"),
         (throttle_bytes is not None and not execute, "--throttle needs --execute"),
-        (watch and generate, "--watch excludes --generate"),
         (save_current is not None and not execute, "--save-current needs --execute"),
     ):
         if is_wrong:
@@ -88,7 +87,7 @@ def reassign(
             if not watch:
                 return show_ongoing(session, ongoing)
             target = {key_of(move): move.replicas_after for move in ongoing}
-        if not (execute or verify or watch):
+        if generate or not (execute or verify or watch):
             return show_plan(session, target)
         if save_current is not None:
             changes = admin.reassign(target, dry_run=True, on_error=lambda *_: None)  # The errors are reported below.

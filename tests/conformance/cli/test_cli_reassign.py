@@ -20,6 +20,7 @@ def test_show_execute_and_revert_a_plan(cli: CommandLine, tmp_path: Path) -> Non
     plan: Any = cli.json("topics", "reassign", topic, "--to-brokers", "2,3", "--generate")
     assert {node for item in plan["partitions"] for node in item["replicas"]} == {2, 3}
     assert "4 partitions of 4 would change, 4 replicas would be copied" in cli("topics", "reassign", topic, "--to-brokers", "2,3", "--generate")
+    assert "4 partitions of 4 would change" in cli("topics", "reassign", topic, "--to-brokers", "2,3", "--generate", "--watch")
     assert replicas_of(cli, topic) == [[1, 2], [1, 2], [2, 1], [2, 1]]
     there, back = tmp_path / "there.json", tmp_path / "back.json"
     there.write_text(json.dumps(plan))

@@ -225,7 +225,7 @@ def test_a_csv_into_a_schema_and_out_again(cli: CommandLine, registry: str, tmp_
     rows = list(csv.DictReader(cli("consume", topic, "--registry", registry, "--format", "csv").splitlines()))
     assert [json.loads(row["value"]) for row in rows] == [{"id": 1, "amount": 2.5}, {"id": 2, "amount": None}]
     assert cli("consume", topic, "--format", "json") == cli("consume", topic, "--json")
-    assert "--format yaml is not known" in cli.errors("consume", topic, "--format", "yaml", status=2)[0]
+    assert "--format hit prints this word" in cli.errors("consume", topic, "--format", "hit", status=0)[0]
 
 
 def test_the_login_and_the_certificate_are_in_the_client_properties(cli: CommandLine, tmp_path: Path) -> None:

@@ -112,11 +112,9 @@ def test_help_has_examples_and_no_names_of_python_types(capsys: pytest.CaptureFi
         ["cluster", "unregister", "one"],
         ["start", "-c", "x.properties", "--set", "novalue"],
         ["up", "--nodes", "0"],
-        ["up", "--secure", "--insecure"],
         ["up", "--durable", "--set", "log.flush.interval.messages=9"],
         ["up", "--set", "log.dir=x"],
         ["start", "-c", "x.properties", "--insecure", "--set", "allow.insecure.listeners=false"],
-        ["topics", "reassign", "t", "-r", "1", "--generate", "--watch"],
         ["topics", "reassign", "t", "-r", "1", "--save-current", "x.json"],
         ["certificates", "issue", "-c", "x.properties", "--host", "west:9092"],
         *(

@@ -49,6 +49,14 @@ def edit(path: Path, old: str, new: str) -> None:
     path.write_text(path.read_text().replace(old, new, 1))
 
 
+def test_secure_wins_over_insecure(tmp_path: Path, up: Up) -> None:
+    place = ["--nodes", "1", "--base-port", "7000", "--host", "0.0.0.0", "--advertise", "localhost"]
+    assert up(*place, "--secure", "--insecure") == 0
+    text = config_of(tmp_path, 1).read_text()
+    assert "SASL_SSL" in text
+    assert "allow.insecure.listeners" not in text
+
+
 def test_what_a_person_wrote_stays(tmp_path: Path, up: Up) -> None:
     first = ["--nodes", "1", "--base-port", "7000", "--secure", "--host", "0.0.0.0", "--advertise", "localhost"]
     assert up(*first) == 0
