@@ -74,7 +74,9 @@ def test_new_clients_are_refused_and_everything_else_continues(tmp_path: Path) -
         with contextlib.ExitStack() as leak:
             for port in (broker, controller, metrics):
                 for _ in range(LIMIT // 2):
-                    leak.enter_context(socket.create_connection((HOST, port), timeout=60))
+                    # The node's refusal may arrive before `connect` has returned.
+                    with contextlib.suppress(ConnectionResetError):
+                        leak.enter_context(socket.create_connection((HOST, port), timeout=60))
             eventually(lambda: not is_served(broker))
             with Brokers(Session(f"{HOST}:{broker}", timeout_s=60)) as brokers:  # Commands still get through.
                 for _ in range(3):  # Each begins a segment.
