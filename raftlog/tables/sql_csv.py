@@ -93,7 +93,7 @@ def _number_type(database: Any, view: str, file: str, column: str, warn: Callabl
         select
             bool_or(regexp_matches(cell, '{CODE}')),
             bool_and(is_odd or (regexp_full_match(cell, '[+-]?[0-9]+') and try_cast(cell as bigint) is not null)),
-            bool_or(is_odd and regexp_matches(cell, '[[:alnum:]]') and not list_contains(?, lower(trim(cell)))),
+            bool_or(is_odd and regexp_matches(cell, '[\\pL\\pN]') and not list_contains(?, lower(trim(cell)))),
             any_value(cell) filter (is_odd and regexp_full_match(cell, ?)),
             count(*) filter (is_odd),
             min(place) filter (is_odd),
@@ -126,6 +126,13 @@ def _text_columns(database: Any, schema: str) -> set[str]:
     return {name for (name,) in database.execute(query).fetchall()}
 
 
+def _vote(cell: str) -> int:
+    """A word for a missing value says nothing about its column."""
+    if cell.strip().lower() in NULL_WORDS:
+        return 0
+    return 1 if NUMBER.fullmatch(cell) else -1
+
+
 def _copied(path: Path, copy: Path, words: Set[str], warn: Callable[[str], None]) -> Copy | None:
     """Write the rows as plain CSV. Return None to leave the file to DuckDB."""
     notes: list[str] = []
@@ -143,7 +150,7 @@ def _copied(path: Path, copy: Path, words: Set[str], warn: Callable[[str], None]
             has_unnamed |= "" in row
             row_count += 1
             if row_count <= VOTING_ROWS_MAX:
-                votes.update({name: 1 if NUMBER.fullmatch(cell) else -1 for name, cell in row.items() if cell})
+                votes.update({name: _vote(cell) for name, cell in row.items() if cell})
     for note in notes:
         warn(f"{path}: {note.partition('; if it is a record')[0]}")
     if not table.names:

@@ -89,9 +89,17 @@ def test_sorting_keeps_the_characters_of_strings(texts: list[str], topic_with: T
 
 
 @pytest.mark.usefixtures("cluster")
-def test_sorting_keeps_the_words_of_a_file(tmp_path: Path) -> None:
-    (path := tmp_path / "a.csv").write_text("size,count\n38,1\n40,1\n42,1\nXL,1\n")
-    assert sql(f"select size from '{path}' order by size")[0] == ["38", "40", "42", "XL"]
+@pytest.mark.parametrize("word", ["XL", "特大"])
+def test_sorting_keeps_the_words_of_a_file(word: str, tmp_path: Path) -> None:
+    (path := tmp_path / "a.csv").write_text(f"size,count\n38,1\n40,1\n42,1\n{word},1\n", encoding="utf-8")
+    assert sql(f"select size from '{path}' order by size")[0] == ["38", "40", "42", word]
+
+
+@pytest.mark.usefixtures("cluster")
+def test_a_file_has_numbers_also_if_most_are_missing(tmp_path: Path) -> None:
+    (path := tmp_path / "a.csv").write_text("id,price\n1,9.5\n2,100\n3,n/a\n4,n/a\n5,n/a\n")
+    assert sql(f"select max(price) from '{path}'")[0] == [100]
+    assert "compared as text" in sql(f"select max(price) from '{path}' where price <> 'n/a'")[1]
 
 
 def test_sorting_keeps_the_codes_of_a_file(prices: str, tmp_path: Path) -> None:
