@@ -67,7 +67,7 @@ def consumers_get_no_records() -> Any:
 
 @mutant("a consumer that gets past batches without records also misses the records behind them")
 def records_skipped() -> Any:
-    async def wrong(log: Any, offset: int, end_offset: int) -> tuple[int, bool]:
+    async def wrong(log: Any, offset: int, end_offset: int, *, is_checked: bool) -> tuple[int, bool]:
         return end_offset, False
 
     return mock.patch.object(consumer_reads, "_skip", wrong)
