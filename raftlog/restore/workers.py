@@ -10,7 +10,7 @@ from raftlog.client.progress import OnProgress, Progress
 
 MANIFESTS_AT_ONCE: Final = 64
 PARTITIONS_AT_ONCE: Final = 12  # Each may hold some MiB of its copy.
-REPORTS_MAX: Final = 500  # Of one step.
+REPORTS_MAX: Final = 500  # A step reports its progress about this many times at most.
 
 _Item = TypeVar("_Item")
 

@@ -130,7 +130,9 @@ def _attempt(
     client: TableClient, request: Request, widened: Sequence[Operand], scans: Scans, check: Callable[[], None]
 ) -> Iterator[pa.RecordBatchReader]:
     """Run a query, which computes with wider types for the `widened` fields. Raises Overflow."""
-    text, confined_bytes, warn = request.text, request.confined_bytes, scans.warn
+    text = request.text
+    confined_bytes = request.confined_bytes
+    warn = scans.warn
     with ExitStack() as stack:
         spill = stack.enter_context(tempfile.TemporaryDirectory(prefix="raftlog-sql-")) if confined_bytes is None else ""
         stack.callback(scans.warn_of_misfits)
