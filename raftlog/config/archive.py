@@ -17,7 +17,7 @@ _NO_LIMIT: Final = 2**63 - 1
 _CLUSTER_WIDE: Final = UpdateMode.CLUSTER_WIDE
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, slots=True, kw_only=True, repr=False, eq=False)
 class ArchiveSettings(StreamsSettings):
     """The part of `Settings` about the archive. It extends that about streams groups, since slots allow one base only."""
 

@@ -99,7 +99,7 @@ def _gzip_level_problem(level: int) -> str | None:
     return None if level == -1 or 1 <= level <= 9 else "Value must be between 1 and 9 or equal to -1"
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, slots=True, kw_only=True, repr=False, eq=False)
 class Settings(ArchiveSettings):
     """All settings of one node. `load` creates and validates them."""
 

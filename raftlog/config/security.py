@@ -12,6 +12,7 @@ import enum
 from dataclasses import dataclass, fields
 from typing import Final
 
+from raftlog.config.fields import SettingFields
 from raftlog.config.types import ConfigType, Long, UpdateMode, setting
 from raftlog.errors import ConfigError
 from raftlog.text.jaas import jaas_problem
@@ -47,8 +48,8 @@ def store_type_problem(name: str) -> str | None:
     return None if name.upper() in STORE_TYPES else f"String must be one of: {', '.join(STORE_TYPES)}"
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class SecuritySettings:
+@dataclass(frozen=True, slots=True, kw_only=True, repr=False, eq=False)
+class SecuritySettings(SettingFields):
     """The part of `Settings` about connections."""
 
     listener_security_protocol_map: tuple[str, ...] = setting(

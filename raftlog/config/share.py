@@ -34,7 +34,7 @@ def offset_reset_problem(text: str) -> str | None:
     return None
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, slots=True, kw_only=True, repr=False, eq=False, init=False)
 class ShareSettings(SecuritySettings):
     """The part of `Settings` about share groups. It extends the part about connections, since slots allow one base only."""
 

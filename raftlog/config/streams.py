@@ -13,7 +13,7 @@ from raftlog.config.types import Long, UpdateMode, setting
 TASK_ASSIGNOR_NAMES: Final = ("sticky",)  # The name in `core/coordinators/groups/streams/assignor.py`.
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, slots=True, kw_only=True, repr=False, eq=False, init=False)
 class StreamsSettings(ShareSettings):
     """The part of `Settings` about streams groups. It extends that about share groups, since slots allow one base only."""
 

@@ -6,26 +6,28 @@ nothing. Brokers forward it, but do not advertise it.
 
 # Without `from __future__ import annotations`: the types of the fields are read.
 
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import ClassVar, Final
+
+from raftlog.protocol.schema_modules import fields_only
 
 VERSION: Final = 0
 
 
-@dataclass(frozen=True, kw_only=True)
+@fields_only
 class AskedTopic:
     __flexible__: ClassVar[bool] = True
     topic: str = field(metadata={"kafka_type": "string"})
     partitions: tuple[int, ...] = field(metadata={"kafka_type": "int32"})
 
 
-@dataclass(frozen=True, kw_only=True)
+@fields_only
 class PreviewElectionsRequest:
     __flexible__: ClassVar[bool] = True
     topic_partitions: tuple[AskedTopic, ...]  # As in ElectLeaders.
 
 
-@dataclass(frozen=True, kw_only=True)
+@fields_only
 class Winner:
     __flexible__: ClassVar[bool] = True
     topic: str = field(metadata={"kafka_type": "string"})
@@ -33,7 +35,7 @@ class Winner:
     broker_id: int = field(metadata={"kafka_type": "int32"})
 
 
-@dataclass(frozen=True, kw_only=True)
+@fields_only
 class PreviewElectionsResponse:
     __flexible__: ClassVar[bool] = True
     error_code: int = field(metadata={"kafka_type": "error_code"})

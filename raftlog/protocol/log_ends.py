@@ -7,11 +7,12 @@ may have no login for the listeners of brokers. Only controllers advertise it.
 # Without `from __future__ import annotations`: the types of the fields are read.
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import ClassVar, Final, NamedTuple
 from uuid import UUID
 
 from raftlog.ids import NO_LEADER_EPOCH, NO_NODE, LeaderEpoch, NodeId, Offset
+from raftlog.protocol.schema_modules import fields_only
 
 REPORT_LOG_ENDS: Final = 32002
 NOT_REPORTED: Final = -1  # The high watermark in the report of an earlier release.
@@ -37,14 +38,14 @@ def most_complete(ends: Mapping[NodeId, LogEnd]) -> NodeId:
     return best
 
 
-@dataclass(frozen=True, kw_only=True)
+@fields_only
 class ReportedEpoch:
     __flexible__: ClassVar[bool] = True
     epoch: int = field(metadata={"kafka_type": "int32"})
     start_offset: int = field(metadata={"kafka_type": "int64"})
 
 
-@dataclass(frozen=True, kw_only=True)
+@fields_only
 class ReportedLog:
     __flexible__: ClassVar[bool] = True
     topic_id: UUID = field(metadata={"kafka_type": "uuid"})
@@ -59,7 +60,7 @@ class ReportedLog:
     high_watermark: int = field(metadata={"kafka_type": "int64", "tag": 1}, default=NOT_REPORTED)
 
 
-@dataclass(frozen=True, kw_only=True)
+@fields_only
 class ReportLogEndsRequest:
     __flexible__: ClassVar[bool] = True
     broker_id: int = field(metadata={"kafka_type": "int32"})
@@ -67,7 +68,7 @@ class ReportLogEndsRequest:
     logs: tuple[ReportedLog, ...]
 
 
-@dataclass(frozen=True, kw_only=True)
+@fields_only
 class ReportLogEndsResponse:
     __flexible__: ClassVar[bool] = True
     error_code: int = field(metadata={"kafka_type": "error_code"})

@@ -7,15 +7,17 @@ advertise RaftlogHandOver.
 
 # Without `from __future__ import annotations`: the types of the fields are read.
 
-from dataclasses import dataclass, field
+from dataclasses import field
 from enum import IntEnum
 from typing import ClassVar, Final
 from uuid import UUID
 
+from raftlog.protocol.schema_modules import fields_only
+
 VERSION: Final = 0
 
 
-@dataclass(frozen=True, kw_only=True)
+@fields_only
 class ReadReplicaRequest:
     """Asks any replica for checked batches from `start_offset` on."""
 
@@ -30,7 +32,7 @@ class ReadReplicaRequest:
     is_check_only: bool = field(metadata={"kafka_type": "bool"})
 
 
-@dataclass(frozen=True, kw_only=True)
+@fields_only
 class ReadReplicaResponse:
     """Without an error, the offsets up to `next_offset` are intact. With one, the replica lacks them."""
 
@@ -43,7 +45,7 @@ class ReadReplicaResponse:
     records: bytes = field(metadata={"kafka_type": "bytes"})
 
 
-@dataclass(frozen=True, kw_only=True)
+@fields_only
 class HandOverRequest:
     """A leader asks the controller to elect another member of the ISR."""
 
@@ -56,7 +58,7 @@ class HandOverRequest:
     successor_id: int = field(metadata={"kafka_type": "int32"})
 
 
-@dataclass(frozen=True, kw_only=True)
+@fields_only
 class HandOverResponse:
     __flexible__: ClassVar[bool] = True
     error_code: int = field(metadata={"kafka_type": "error_code"})
@@ -67,7 +69,7 @@ class ScrubAction(IntEnum):
     ACCEPT_LOSS = 1  # Let readers pass the damaged offsets of which no copy is found.
 
 
-@dataclass(frozen=True, kw_only=True)
+@fields_only
 class ScrubRequest:
     """An operator's request to one broker. scrub_report.py has the progress and the result."""
 
@@ -77,7 +79,7 @@ class ScrubRequest:
     partition_index: int = field(metadata={"kafka_type": "int32"})  # -1: all partitions.
 
 
-@dataclass(frozen=True, kw_only=True)
+@fields_only
 class ScrubResponse:
     __flexible__: ClassVar[bool] = True
     error_code: int = field(metadata={"kafka_type": "error_code"})

@@ -15,8 +15,9 @@ from collections.abc import Callable
 from importlib.machinery import PathFinder
 from importlib.util import find_spec
 from types import ModuleType, SimpleNamespace
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
+_Schema = TypeVar("_Schema")
 _KIO_SCHEMA: Final = re.compile(r"kio\.schema\.\w+\.v\d+\.(request|response|data|header)")
 
 
@@ -33,6 +34,13 @@ def schema_module(name: str) -> ModuleType:
     return module
 
 
+def fields_only(declared: type[_Schema]) -> type[_Schema]:
+    """Make a dataclass without methods. The class describes a message, and has no instances."""
+    # Without a docstring, `dataclass` makes one from the signature, which is slow.
+    declared.__doc__ = declared.__doc__ or declared.__name__
+    return dataclasses.dataclass(declared, init=False, repr=False, eq=False, match_args=False)
+
+
 def _import(name: str, *arguments: Any) -> object:
     if name == "dataclasses":
         return SimpleNamespace(dataclass=_dataclass, field=dataclasses.field)
@@ -40,11 +48,7 @@ def _import(name: str, *arguments: Any) -> object:
 
 
 def _dataclass(**_options: bool) -> Callable[[type], type]:
-    def collect_fields(declared: type) -> type:
-        declared.__doc__ = declared.__name__  # Otherwise `dataclass` makes one from the signature, which is slow.
-        return dataclasses.dataclass(declared, init=False, repr=False, eq=False, match_args=False)
-
-    return collect_fields
+    return fields_only
 
 
 _BUILTINS: Final = vars(builtins) | {"__import__": _import}

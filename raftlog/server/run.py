@@ -186,12 +186,15 @@ def run(settings: Settings, cluster_id: str | None = None, service: ServiceOptio
 
 async def _serve(settings: Settings, cluster_id: str | None, service: ServiceOptions) -> int:
     # Imported only after the settings were checked, because these imports take most of the start.
+    gc.disable()  # Nearly all that they create stays, so a collection would find nothing.
     from raftlog.environment import Environment, SystemClock
     from raftlog.network.listener import OsNetwork
     from raftlog.server.node import Node
     from raftlog.server.open_files import reserve_descriptors
     from raftlog.storage.files import OsFiles
 
+    gc.freeze()
+    gc.enable()
     environment = Environment(
         clock=SystemClock(), random=random.Random(), files=OsFiles(), network=OsNetwork(), connection_slots=reserve_descriptors()
     )

@@ -7,7 +7,6 @@ old copy, see inventory.py.
 
 from __future__ import annotations
 
-from difflib import SequenceMatcher
 from typing import Final, NamedTuple
 
 from raftlog.environment import Files
@@ -128,4 +127,6 @@ def _is_garbled(found: str, copy: str) -> bool:
     """True if an id is what is left of its copy, and not another id."""
     if found == copy:
         return False
+    from difflib import SequenceMatcher  # Its import takes time, and the two ids are nearly always the same.
+
     return copy.startswith(found) or not found.isprintable() or SequenceMatcher(a=found, b=copy).ratio() > SIMILARITY_MIN

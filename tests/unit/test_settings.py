@@ -220,3 +220,16 @@ def test_placeholders_for_config_providers() -> None:
 def test_a_misspelt_variable() -> None:
     with pytest.raises(ConfigError, match=r"RAFTLOG_NUM_PARTITION is not a setting \(did you mean RAFTLOG_NUM_PARTITIONS\?\)"):
         load(overrides=OWN, environ={"RAFTLOG_NUM_PARTITION": "3"})
+
+
+def test_settings_are_equal_if_the_values_of_all_their_parts_are():
+    default = load("", overrides=OWN)
+    assert default == load("", overrides=OWN | {"num.partitions": str(default.num_partitions)})
+    assert default != load("", overrides=OWN | {"num.partitions": "99"})
+    assert default != load("", overrides=OWN | {"group.streams.max.size": "99"})
+
+
+def test_printed_settings_have_no_password():
+    printed = repr(load("", overrides=OWN | {"ssl.key.password": "hunter2"}))
+    assert "node_id=1" in printed
+    assert "hunter2" not in printed
