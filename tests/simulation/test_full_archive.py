@@ -180,9 +180,30 @@ async def test_a_mistake_after_the_preview_can_be_undone(scene: Scene, tmp_path:
     assert not [key for key in scene.store.objects if TOPIC in key and scene.written[0][1] in scene.store.objects[key]]
 
 
-@pytest.mark.parametrize("change", ["deleted", "purged", "written"])
 @on_stage(archive_history_ms=3_600_000)
-async def test_no_moment_that_was_under_way_during_the_preview_stays_without_its_records(scene: Scene, tmp_path: Path, change: str) -> None:
+async def test_later_moments_stay_if_a_partition_of_the_preview_is_deleted(scene: Scene) -> None:
+    program = Program(scene)
+    await program.create("gone", TIERED)
+    await program.write("gone", [(None, b"value")])
+    await fill(scene, {})
+    await program.purge("gone", 1)
+    preview = await answer(scene, FREEABLE)
+    assert "records of gone-0" in preview.lines[-2]
+    await program.delete("gone")
+    for _ in range(2):
+        await scene.write(6)
+        await until_archived(scene)
+    later = (await list_moments(scene.store.client()))[-2:]
+    await free(scene, f"{FREE} {preview.preview_id}")
+    assert (await list_moments(scene.store.client()))[-2:] == later
+
+
+@pytest.mark.parametrize("change", ["deleted", "purged", "written"])
+@pytest.mark.parametrize("written_before", [FREE_UNNEEDED, FREE_MOMENTS])
+@on_stage(archive_history_ms=3_600_000)
+async def test_no_moment_that_was_under_way_during_the_preview_stays_without_its_records(
+    scene: Scene, tmp_path: Path, change: str, written_before: str
+) -> None:
     """The topic `young` is in that moment, but not in the one before it."""
     await fill(scene, {})
     before = (await list_moments(scene.store.client()))[-1]
@@ -204,19 +225,21 @@ async def test_no_moment_that_was_under_way_during_the_preview_stays_without_its
         else:
             await program.write("young", [(None, b"second")])
         await asyncio.sleep(SETTLED_S)
+        young_keys = {key for key in scene.store.objects if "young" in key}
         preview = await answer(scene, FREEABLE)
-        assert "young" in preview.lines[-1]
-        is_released.set()
-        await asyncio.sleep(SETTLED_S)
-    young_keys = {key for key in scene.store.objects if "young" in key and key.endswith((".head", ".log"))}
-    for order in (FREE_UNNEEDED, FREE, FREE_MOMENTS):
-        await free(scene, f"{order} {preview.preview_id}")
-        moments = await list_moments(scene.store.client())
-        assert moments[0] == before
-        for moment in moments:
-            survey = await survey_of(scene, dict(scene.store.objects), tmp_path, Selection(at=moment.time_ms, verifies=True))
-            assert (survey.losses, survey.damaged_moments) == ([], []), order
-    assert (young_keys <= scene.store.objects.keys()) == (change != "deleted")
+        for order in (FREE_UNNEEDED, FREE, FREE_MOMENTS):
+            if order == written_before:
+                is_released.set()
+                await asyncio.sleep(SETTLED_S)
+            await free(scene, f"{order} {preview.preview_id}")
+            objects = dict(scene.store.objects)
+            for moment in await list_moments(scene.store.client()):
+                selection = Selection(at=moment.time_ms, verifies=True)
+                survey = await survey_of(scene, objects, tmp_path, selection)
+                assert (survey.losses, survey.damaged_moments) == ([], []), order
+    assert (young_keys <= objects.keys()) == (change != "deleted")
+    is_announced = "the newest moment" in preview.lines[-1]
+    assert is_announced == (before.key not in objects)
 
 
 @on_stage(archive_history_ms=3_600_000)

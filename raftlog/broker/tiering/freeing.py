@@ -1,9 +1,14 @@
 """Makes room in the archive on the operator's order: gives up old moments, deleted topics and deleted records.
 
-Usually each deletion follows a write that tells a later restore about it. A full store takes no
-write, so this deletes first, and the regular work tells afterwards. The command first spares all
-that the newest moment needs. If that is not enough, this moment lacks what was deleted from the
-cluster after it, until the next one is recorded.
+An order gives up the oldest moments. Then it asks `History` what the others may need, as the
+regular work does, and deletes the rest. That also covers a moment that is still being recorded.
+
+The regular work can't delete in its place. It first renews the claim and writes a report for a
+later restore, and a full store takes no write. So this deletes first, and the report follows.
+
+There is one exception. If the store has no room for a new moment, the order FREE also deletes the
+topics and records that the cluster has deleted after the newest one. FREE_MOMENTS gives that moment
+up once another is recorded.
 
 An order gives up only what its preview has shown: see `previews.py`.
 Each leader frees its partitions, and the keeper the deleted topics.
@@ -26,19 +31,20 @@ from raftlog.broker.replication.replicas import ReplicaManager
 from raftlog.broker.tiering.archive import Archive
 from raftlog.broker.tiering.checks import KEYS_PER_SLICE
 from raftlog.broker.tiering.copies import Copies
+from raftlog.broker.tiering.history import History
 from raftlog.broker.tiering.led import Led
 from raftlog.broker.tiering.previews import Shown
 from raftlog.broker.tiering.removals import SEGMENTS_PER_STEP, Removals
-from raftlog.core.tiering import records
+from raftlog.core.tiering import records, state
 from raftlog.core.tiering.copies import COPIES, HEAD, Listing, Stamp, copy_key, head_stamps
-from raftlog.core.tiering.moments import Moment, MomentId
+from raftlog.core.tiering.moments import MomentId
 from raftlog.core.tiering.objects import key_of, topic_of
 from raftlog.core.tiering.segments import RemoteName, RemoteSegment, SegmentState
 from raftlog.errors import ObjectDamaged, ObjectMissing, StoreError
 from raftlog.ids import Offset, TopicId, TopicName
 from raftlog.storage.archived_cluster import note_keys, read_note
 from raftlog.storage.archived_copies import get_head, list_copies
-from raftlog.storage.archived_moments import list_moments, read_moment
+from raftlog.storage.archived_moments import list_moments
 from raftlog.text.display import counted, iso_time, size_text
 
 KEYS_PER_STEP: Final = 1000
@@ -52,7 +58,8 @@ class _Item:
     text: str
     keys: list[str] = field(default_factory=list)
     later_keys: list[str] = field(default_factory=list)
-    topic_id: TopicId | None = None  # It is set for a deleted topic.
+    topic_id: TopicId | None = None  # This and the next are set for a deleted topic.
+    deletion: state.Stamp | None = None
     name: RemoteName | None = None
     segments: Sequence[RemoteSegment] = ()
     stamps: set[Stamp] = field(default_factory=set)
@@ -77,18 +84,19 @@ class Freeing:
 
     async def preview(self) -> tuple[list[str], Shown]:
         """Return a line for each thing that `free` would give up, and what the lines stand for."""
-        found, newest = await self._items(None)
+        found, history = await self._items(None)
         items = _fitting(found)
-        shown = Shown(newest_moment=None if newest is None else newest.id)
+        shown = Shown(newest_moment=history.oldest, metadata_stamp=await self._metadata_stamp())
         for item in items:
-            if item.topic_id is not None:
-                shown.topics.add(item.topic_id)
+            if item.topic_id is not None and item.deletion is not None:
+                shown.deletions[item.topic_id] = item.deletion
             if item.name is not None:
                 shown.add_records(item.name, item.end_offset)
                 shown.stamps.setdefault(item.name, set()).update(item.stamps)
         lines = [item.text for item in items]
-        if newest is not None and shown.is_needed_by(newest):
-            lines.append(f"the newest moment, {iso_time(newest.id.time_ms)}, which has some of this")
+        if shown.newest_moment is not None and shown.is_needed_by(history):
+            time = iso_time(shown.newest_moment.time_ms)
+            lines.append(f"the newest moment, {time}, which is older than some of these deletions")
         if rest_count := len(found) - len(items):
             node_id = self._archive.settings.node_id
             lines.append(f"(broker {node_id} has {rest_count:,} more, which only the next run shows and gives up)")
@@ -115,97 +123,84 @@ class Freeing:
 
     # --- Finding ---
 
-    async def _items(self, shown: Shown | None, *, spares_moment: bool = False) -> tuple[list[_Item], Moment | None]:
-        """Return what to give up, and the oldest moment that stays.
+    async def _items(
+        self,
+        shown: Shown | None,
+        *,
+        spares_moment: bool = False,
+    ) -> tuple[list[_Item], History]:
+        """Return what to give up, and what the moments that stay need.
 
         The moments come first, so that none is left whose records are gone, except the newest.
         """
         archive = self._archive
         await self._require_own()
         await archive.topic.sync()
-        items, kept = await self._old_moments(shown)
-        if spares_moment and kept is None:
-            return [], None
+        items, history = await self._old_moments(shown)
         if archive.claim.is_keeper:
-            topics = await self._deleted_topics(kept if spares_moment else None)
-            items += [item for item in topics if shown is None or item.topic_id in shown.topics]
-        cuts = {} if kept is None else kept.cuts_by_partition()
+            topics = await self._deleted_topics(history if spares_moment else None)
+            items += [item for item in topics if shown is None or item.topic_id in shown.deletions]
         listings = await list_copies(archive.store)
-        heads = {} if kept is None else await self._first_heads(kept, given_up={key for item in items for key in item.keys})
         for partition in list(self._replicas.hosted()):
             if (copy := self._copies.of(partition)) is not None:
                 led = copy.led
-                key = (led.name.topic_id, led.name.partition)
-                cut = cuts.get(key)
                 start_offset = led.partition.log.earliest_offset
                 if spares_moment:
-                    start_offset = min(start_offset, 0 if cut is None else cut.start_offset)
+                    start_offset = history.needed_start(led.name, start_offset)
                 if shown is not None:
                     start_offset = min(start_offset, shown.end_offsets.get(led.name, 0))
                 items += self._deleted_segments(led, start_offset)
-                # A copy that no moment has yet may be needed by one that is under way.
-                if not spares_moment or key in heads:
-                    # Without its head, nothing tells which pieces of a copy are needed. All stay.
-                    with suppress(ObjectDamaged, ObjectMissing):
-                        items += await self._old_pieces(led, listings.get(led.name, {}), heads.get(key), start_offset, shown)
+                listing = listings.get(led.name, {})
+                # Without its head, nothing tells which pieces of a copy are needed. All stay.
+                with suppress(ObjectDamaged, ObjectMissing):
+                    items += await self._old_pieces(led, listing, history, start_offset, shown)
             await asyncio.sleep(0)
-        return items, kept
+        return items, history
 
-    async def _old_moments(self, shown: Shown | None) -> tuple[list[_Item], Moment | None]:
-        """Return what to give up, and the oldest moment that stays.
+    async def _old_moments(self, shown: Shown | None) -> tuple[list[_Item], History]:
+        """Return the moments to give up, and what the others need.
 
-        That is the first one since the preview that needs nothing of it, so that a later mistake
-        can still be undone. Otherwise it is the newest one that can be read.
+        The moments stay from the first one on that needs nothing of the preview, so that a later
+        mistake can still be undone. If there is none, only the newest one that can be read stays.
         """
         moments = await list_moments(self._archive.store)
-        for place, moment_id in enumerate(moments):
-            if shown is not None and (shown.newest_moment is None or moment_id >= shown.newest_moment):
-                with suppress(ObjectDamaged, ObjectMissing):
-                    kept = await read_moment(self._archive.store, moment_id)
-                    if not shown.is_needed_by(kept):
-                        return _giving_up(moments[:place] + await self._needing(shown, moments[place + 1 : -1])), kept
+        history = History(self._archive.store, self._metadata)
+        if shown is not None:
+            for place, moment_id in enumerate(moments):
+                if shown.newest_moment is None or moment_id >= shown.newest_moment:
+                    with suppress(ObjectDamaged, ObjectMissing):
+                        await history.begin_at(moment_id)
+                        if not shown.is_needed_by(history):
+                            return _giving_up(moments[:place]), history
         for place in reversed(range(len(moments))):
             with suppress(ObjectDamaged):
-                kept = await read_moment(self._archive.store, moments[place])
-                return _giving_up(moments[:place]), kept
-        return [], None
+                await history.begin_at(moments[place])
+                return _giving_up(moments[:place]), history
+        return [], history
 
-    async def _needing(self, shown: Shown, moments: Sequence[MomentId]) -> list[MomentId]:
-        """A moment that was under way during the preview may have a partition that the one before it lacks."""
-        found: list[MomentId] = []
-        for moment_id in moments:
-            with suppress(ObjectDamaged, ObjectMissing):
-                if shown.is_needed_by(await read_moment(self._archive.store, moment_id)):
-                    found.append(moment_id)
-        return found
+    async def _metadata_stamp(self) -> state.Stamp:
+        link = await self._archive.claim.own_link(must_be_witnessed=False)
+        return state.Stamp(link.generation, link.number, self._metadata.image.offset)
 
-    async def _first_heads(self, kept: Moment, *, given_up: set[str]) -> dict[tuple[TopicId, int], Stamp]:
-        """Return the oldest head of each copy that this moment has, or a later one whose key is not `given_up`."""
-        heads = {(cut.topic_id, cut.partition): cut.head for cut in kept.cuts if cut.head is not None}
-        for moment_id in await list_moments(self._archive.store):
-            if moment_id > kept.id and moment_id.key not in given_up:
-                with suppress(ObjectDamaged, ObjectMissing):
-                    for cut in (await read_moment(self._archive.store, moment_id)).cuts:
-                        if cut.head is not None:
-                            heads.setdefault((cut.topic_id, cut.partition), cut.head)
-        return heads
-
-    async def _deleted_topics(self, spared: Moment | None) -> list[_Item]:
-        """A topic that was deleted while the store was full has no note yet.
+    async def _deleted_topics(self, spared: History | None) -> list[_Item]:
+        """Find the deleted topics, except those that `spared` needs.
 
         A note goes last. A restore would take the objects that are left without it for a new topic.
         """
         store, image = self._archive.store, self._metadata.image
         notes = await note_keys(store)
-        noted = {topic_id for topic_id, keys in notes.items() if await self._is_deleted(keys[0], spared)}
+        # A topic that was deleted while the store was full has no note yet.
+        deletions = dict.fromkeys(image.deletions, await self._metadata_stamp())
+        for topic_id, own_keys in notes.items():
+            if (deletion := await self._noted_deletion(own_keys[0])) is not None:
+                deletions[topic_id] = deletion
         keys: dict[tuple[TopicName, TopicId], list[str]] = defaultdict(list)
         sizes: dict[TopicId, int] = defaultdict(int)
         count = 0
         async for stored in store.list(""):
             if (topic := topic_of(stored.key.removeprefix(COPIES))) is not None:
                 _, topic_id = topic
-                is_deleted = topic_id in noted or (spared is None and topic_id in image.deletions)
-                if is_deleted and topic_id not in image.topic_names:
+                if topic_id in deletions and topic_id not in image.topic_names:
                     keys[topic].append(stored.key)
                     sizes[topic_id] += stored.size_bytes
             count += 1
@@ -217,20 +212,19 @@ class Freeing:
                 keys=keys[name, topic_id],
                 later_keys=notes.get(topic_id, []),
                 topic_id=topic_id,
+                deletion=deletions[topic_id],
             )
             for name, topic_id in sorted(keys)
+            if spared is None or not spared.needs_topic(deletions[topic_id])
         ]
 
-    async def _is_deleted(self, note_key: str, before: Moment | None) -> bool:
-        """A topic that is only missing, as after a partial restore, stays for ever."""
+    async def _noted_deletion(self, note_key: str) -> state.Stamp | None:
+        """Return None for a topic that is only missing, as after a partial restore. It stays."""
         try:
             head = (await read_note(self._archive.store, note_key)).head
         except (ObjectDamaged, ObjectMissing):
-            return False
-        if before is None:
-            return head.is_deleted
-        deletion = (head.stamp.generation, head.stamp.offset)
-        return head.is_deleted and deletion <= (before.id.generation, before.metadata_offset)
+            return None
+        return head.stamp if head.is_deleted else None
 
     def _deleted_segments(self, led: Led, start_offset: Offset) -> list[_Item]:
         finished = self._archive.topic.catalog.of(led.name).finished
@@ -245,17 +239,26 @@ class Freeing:
         is_allowed = partial(_is_sure, led)
         return [_Item(text=text, name=led.name, segments=segments, end_offset=end_offset, is_allowed=is_allowed)]
 
-    async def _old_pieces(self, led: Led, listing: Listing, first_head: Stamp | None, start_offset: Offset, shown: Shown | None) -> list[_Item]:
+    async def _old_pieces(
+        self,
+        led: Led,
+        listing: Listing,
+        history: History,
+        start_offset: Offset,
+        shown: Shown | None,
+    ) -> list[_Item]:
         """Find the objects of a copy that only old moments need, and the pieces with only deleted records."""
         stamps = head_stamps(listing)
         if not stamps:
             return []
         # A broker that has started on a full store has not read its head yet.
         kept = newest = led.head or await get_head(self._archive.store, led.name, stamps[0])
-        if first_head is not None and first_head < newest.stamp:
-            kept = await get_head(self._archive.store, led.name, first_head)
-        named = {*kept.named(), *newest.named()}
-        needless: set[Stamp] = {stamp for stamp, _ in listing if stamp < kept.stamp} - named
+        needless: set[Stamp] = set()
+        if (first_head := history.first_needed_head(led.name, newest.stamp)) is not None:
+            if first_head != newest.stamp:
+                kept = await get_head(self._archive.store, led.name, first_head)
+            named = {*kept.named(), *newest.named()}
+            needless = {stamp for stamp, _ in listing if stamp < first_head} - named
         deleted = [piece for piece in (*kept.pieces, *newest.pieces) if piece.end_offset <= start_offset]
         needless |= {piece.stamp for piece in deleted}
         if shown is not None:

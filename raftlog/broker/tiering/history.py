@@ -4,7 +4,7 @@ Start offsets and the stamps of heads only grow. So if all from the oldest momen
 later moment has what it needs. In doubt a broker keeps too much: if it has not yet learned that the
 oldest moment was given up, if it knows no moment, or if a partition is newer than that moment.
 
-`--free` is the one exception: see `freeing.py`.
+`--free` follows the same rule, with one exception for a full store: see `freeing.py`.
 """
 
 from __future__ import annotations
@@ -52,6 +52,10 @@ class History:
     def _cut(self, name: RemoteName) -> Cut | None:
         return self._cuts.get((name.topic_id, name.partition))
 
+    def has_cut(self, name: RemoteName) -> bool:
+        """Return True if the oldest moment has a partition."""
+        return self._cut(name) is not None
+
     def needed_start(self, name: RemoteName, start_offset: Offset) -> Offset:
         """Return the first offset that is needed of a log that now begins at `start_offset`."""
         if not self.is_on:
@@ -82,8 +86,12 @@ class History:
 
     def needs_topic(self, deletion: state.Stamp) -> bool:
         """Return True if a moment may be from before the deletion of a topic."""
+        return self.begins_before(deletion)
+
+    def begins_before(self, stamp: state.Stamp) -> bool:
+        """Return True if a moment may have older metadata than this stamp names."""
         if not self.is_on:
             return False
         if self.oldest is None:
             return True
-        return (self.oldest.generation, self._metadata_offset) < (deletion.generation, deletion.offset)
+        return (self.oldest.generation, self._metadata_offset) < (stamp.generation, stamp.offset)

@@ -5,8 +5,10 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Final
 
+from raftlog.broker.tiering.history import History
+from raftlog.core.tiering import state
 from raftlog.core.tiering.copies import Stamp
-from raftlog.core.tiering.moments import Moment, MomentId
+from raftlog.core.tiering.moments import MomentId
 from raftlog.core.tiering.segments import RemoteName
 from raftlog.errors import InvalidRequest
 from raftlog.ids import Offset, TopicId
@@ -18,18 +20,30 @@ PREVIEWS_MAX: Final = 8  # A broker forgets the oldest one.
 class Shown:
     """What one broker has offered to give up, besides the moments before `newest_moment`."""
 
-    newest_moment: MomentId | None = None
-    topics: set[TopicId] = field(default_factory=set)
+    newest_moment: MomentId | None
+    metadata_stamp: state.Stamp  # The broker's metadata had this stamp at the preview.
+    deletions: dict[TopicId, state.Stamp] = field(default_factory=dict)
     end_offsets: dict[RemoteName, Offset] = field(default_factory=dict)  # The deleted records end here.
     stamps: dict[RemoteName, set[Stamp]] = field(default_factory=dict)  # These are objects of copies.
 
     def add_records(self, name: RemoteName, end_offset: Offset) -> None:
         self.end_offsets[name] = max(end_offset, self.end_offsets.get(name, 0))
 
-    def is_needed_by(self, moment: Moment) -> bool:
-        """Return True if a moment has some of these topics or records."""
-        ends = {(name.topic_id, name.partition): end for name, end in self.end_offsets.items()}
-        return any(cut.topic_id in self.topics or cut.start_offset < ends.get((cut.topic_id, cut.partition), 0) for cut in moment.cuts)
+    def is_needed_by(self, history: History) -> bool:
+        """Return True if one of its moments may have some of these topics or records.
+
+        `stamps` need no check. The deleted pieces among them lie below `end_offsets`, and the
+        others were needless for `newest_moment`, and so are for each later moment.
+        """
+        if any(history.needs_topic(deletion) for deletion in self.deletions.values()):
+            return True
+        # A partition that a moment after the preview lacks was deleted, so no later one has it.
+        may_get_partitions = history.begins_before(self.metadata_stamp)
+        return any(
+            history.needed_start(name, end_offset) < end_offset
+            for name, end_offset in self.end_offsets.items()
+            if may_get_partitions or history.has_cut(name)
+        )
 
 
 class Previews:
