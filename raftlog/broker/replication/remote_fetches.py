@@ -3,6 +3,9 @@
 A read outlives its fetch, and the next fetch from the same offset takes its result. So a consumer that keeps fetching makes
 progress however slow the archive is, and however short the time that its fetches wait. Reads begin in the order in which they were asked
 for, when there is memory for their results.
+
+A fetch that also has local records hardly waits for the archive. The exception is a consumer that
+has paused, because results that it leaves behind may be dropped before its next fetch.
 """
 
 from __future__ import annotations

@@ -7,6 +7,10 @@ pieces there are two rules. No head is written before the copy has reached the h
 replace the missing ones lie below it. And if compaction may have removed a tombstone or a marker since the earlier pieces were read, the
 log is copied again from its start: a renewal.
 
+A change of tiering waits for the other side. The copy of a newly tiered partition goes when remote
+segments have had its records for the grace time, and the store has shown each of them. In the other
+direction, `removals.py` keeps the segments until the copy has caught up.
+
 An object is deleted only if it is older than the head of the oldest moment, if that head does not name it, and if that has been so for
 the grace time. So a former leader never deletes what its successor has written, and a restore that has read a head finds its pieces.
 """

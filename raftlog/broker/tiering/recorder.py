@@ -11,7 +11,9 @@ Brokers share no instant, and their clocks may differ. So a moment is an order o
 4. RESUME: they note the ends of the schemas, which those records use. Transactions commit again.
 5. COLLECT: they upload the records. Only then is the moment written.
 
-A moment is recorded only if something has changed. If a step fails, the moment is given up, and another one begins.
+A new keeper records a moment at once. After that, one is due when a change has waited for most of
+`archive.interval.ms`, or sooner if a stopping broker or `raftlog cluster archive` asks for it.
+If a step fails, the moment is given up, and another one begins.
 
 The keeper works in rounds, called looks: it gives up old moments, asks the brokers what has
 changed, and records a moment if one is due. `cuts.py` has the brokers' side.
