@@ -243,7 +243,7 @@ class Survey:
     def _warn_of_numbers_in_strings(self, kind: Type, option: Callable[[str], str], warn: Callable[[str], None]) -> None:
         """Strings stay strings, because they may be codes. `produce --csv` sends all numbers so, unless they are declared."""
         for place, each in simple_types(kind):
-            is_compared = each == pa.string() and name_in_query(place) in self._declared.uses.compared
+            is_compared = each == pa.string() and self._declared.uses.may_compare(name_in_query(place))
             if is_compared and self._json.has_numbers_in_strings(place) and not covers(self._declared.places, place):
                 fix = option(declaration_of(place, pa.float64()))
                 warn(f"{self._topic}: {text_of_place(place)} has numbers in strings, which are compared as text; {fix} makes numbers")

@@ -63,13 +63,13 @@ def csv_views(database: Any, names: Iterable[str], words: Set[str], uses: Column
             schema, alias = f"raftlog_csv_{number}", path.name.strip(".").partition(".")[0]
             views[name] = f"{schema}.{quoted_name(alias)}"
             database.execute(f"create schema {schema}; create view {views[name]} as {copy.query}").fetchall()
-            numbers = uses.of_table(name).numbers
+            used = uses.of_table(name)
             casts = []
             for column in sorted(copy.number_columns & _text_columns(database, schema)):
-                kind = _number_type(database, views[name], name, column, warn) if column.lower() in numbers else None
+                kind = _number_type(database, views[name], name, column, warn) if column.lower() in used.numbers else None
                 if kind is not None:
                     casts.append(f"try_cast({quoted_name(column)} as {kind}) as {quoted_name(column)}")
-                elif column.lower() in words:
+                elif column.lower() in words or used.has_unnamed:
                     fix = f"try_cast({quoted_name(column)} as double) converts the plain ones"
                     warn(f"{name}: {column} has cells that are not plain numbers, so its numbers are compared as text; {fix}")
             if casts:

@@ -18,6 +18,7 @@ NUMBER_FUNCTION: Final = re.compile(
 )
 ARITHMETIC: Final = re.compile(r"[-+*]|abs|stddev\w*|var_\w+|variance")  # These may overflow.
 SAME_VALUE: Final = ("nullif", "ifnull", "trim")
+CHOICES: Final = ("OPERATOR_COALESCE", "CASE_EXPR")  # These have the value of one of their operands.
 BY_SECOND_ARGUMENT: Final = ("arg_min", "arg_max", "argmin", "argmax", "min_by", "max_by")
 ANY_TYPE_FUNCTIONS: Final = ("count", "typeof", "first", "last", "any_value", "list", "lag", "lead", *BY_SECOND_ARGUMENT)
 BY_SIZE: Final = re.compile(r"COMPARE_(LESSTHAN|GREATERTHAN|BETWEEN|NOT_BETWEEN)\w*")
@@ -35,6 +36,10 @@ class TableUses(NamedTuple):
 
     compared: frozenset[str] = frozenset()  # It sorts these, compares them by size, or computes.
     numbers: frozenset[str] = frozenset()  # It does not also cast these, or use them as text.
+    has_unnamed: bool = False  # It also compares columns that it does not name, as with SUMMARIZE.
+
+    def may_compare(self, name: str) -> bool:
+        return self.has_unnamed or name in self.compared
 
 
 def name_in_query(place: Place) -> str:
@@ -51,14 +56,16 @@ class ColumnUses:
         self._as_numbers: set[Reference] = set()
         self._as_text: set[Reference] = set()
         self._in_arithmetic: set[str] = set()
-        self._aliases: dict[str, str] = {}
+        self._has_unnamed = False
+        self._originals: defaultdict[str, set[str]] = defaultdict(set)  # By their aliases.
         self._tables: defaultdict[str, set[str]] = defaultdict(set)  # By their aliases.
         self._references: dict[int, Reference] = {}  # By their starts in the text.
         self._bare_starts: set[int] = set()
 
     def of_table(self, table: str) -> TableUses:
         compared = self._names(self._as_numbers, table)
-        return TableUses(compared=compared, numbers=compared - self._names(self._as_text, table))
+        numbers = compared - self._names(self._as_text, table)
+        return TableUses(compared=compared, numbers=numbers, has_unnamed=self._has_unnamed)
 
     def is_in_arithmetic(self, name: str) -> bool:
         return name in self._with_originals(self._in_arithmetic)
@@ -73,13 +80,18 @@ class ColumnUses:
         return self._with_originals({each.name for each in references if own <= self._tables.get(each.table, own)})
 
     def _with_originals(self, names: set[str]) -> frozenset[str]:
-        return frozenset(names | {self._aliases[name] for name in names if name in self._aliases})
+        found = set(names)
+        while names:  # An alias may stand for another alias.
+            names = {each for name in names for each in self._originals.get(name, ())} - found
+            found |= names
+        return frozenset(found)
 
     def add(self, node: Node) -> None:
         """Take each node of the query, in any order."""
         self._add_names(node)
         self._add_starts(node)
         self._as_numbers.update(_references_of(_sorted_by(node)))
+        self._has_unnamed |= _hides_names(node)
         operands = _operands_of(node)
         function = _function_of(node)
         is_comparison = BY_SIZE.fullmatch(str(node.get("type"))) is not None
@@ -100,8 +112,8 @@ class ColumnUses:
             table = node["table_name"].lower()
             if table in self._topics:  # Another table may be a query of any topic.
                 self._tables[alias or table].add(table)
-        elif alias and node.get("class") == "COLUMN_REF":
-            self._aliases[alias] = _reference_of(node).name
+        elif alias:
+            self._originals[alias].update(each.name for each in _references_of([node]))
 
     def _add_starts(self, node: Node) -> None:
         if node.get("class") == "COLUMN_REF" and "query_location" in node:
@@ -119,6 +131,8 @@ def _function_of(node: Node) -> str:
 
 def _operands_of(node: Node) -> list[Node]:
     operands = [node.get(name) for name in ("child", "left", "right", "input", "lower", "upper")]
+    operands += [check["then_expr"] for check in node.get("case_checks") or ()]
+    operands.append(node.get("else_expr"))
     operands += node.get("children") or ()
     operands += [argument.get("expression") for argument in node.get("arguments") or ()]
     return [operand for operand in operands if isinstance(operand, dict)]
@@ -127,14 +141,43 @@ def _operands_of(node: Node) -> list[Node]:
 def _sorted_by(node: Node) -> Iterator[Node]:
     """Yield the expressions of ORDER BY. A SELECT yields those that it names by their positions."""
     yield from (order["expression"] for order in node.get("orders") or ())
-    selected = dict(enumerate(node.get("select_list") or (), 1))
     for modifier in node.get("modifiers") or ():
         for expression in _sorted_by(modifier):
-            if expression.get("class") == "STAR":  # This is ORDER BY ALL.
-                yield from selected.values()
             position = _constant_of(expression, "INTEGER") or ""
-            if position.isdecimal() and int(position) in selected:
-                yield selected[int(position)]
+            for selected in _select_lists(node):
+                if _is_star(expression):  # This is ORDER BY ALL.
+                    yield from selected
+                elif position.isdecimal():
+                    yield from _at_position(selected, int(position))
+
+
+def _select_lists(node: Node) -> Iterator[list[Node]]:
+    """Yield what a SELECT selects. A UNION has a list for each of its parts."""
+    if "select_list" in node:
+        yield node["select_list"]
+    elif node.get("type") == "SET_OPERATION_NODE":
+        for part in _operands_of(node):
+            yield from _select_lists(part)
+
+
+def _at_position(selected: list[Node], position: int) -> list[Node]:
+    """Return the expression at a position, or the stars before it, whose widths are unknown."""
+    return list(filter(_is_star, selected[:position])) or selected[position - 1 : position]
+
+
+def _is_star(expression: Node) -> bool:
+    return expression.get("class") == "STAR"
+
+
+def _hides_names(node: Node) -> bool:
+    """True if the query may compare a column here whose name it does not say."""
+    is_positional = node.get("class") == "POSITIONAL_REFERENCE"
+    is_summary = node.get("show_type") == "SUMMARY"
+    renames = node.get("type") == "BASE_TABLE" and bool(node.get("column_name_alias"))
+    compared = list(_sorted_by(node)) if "modifiers" in node else []
+    if NUMBER_FUNCTION.fullmatch(_function_of(node)) or BY_SIZE.fullmatch(str(node.get("type"))):
+        compared += _operands_of(node)
+    return is_positional or is_summary or renames or any(map(_is_star, compared))
 
 
 def _reference_of(column: Node) -> Reference:
@@ -148,7 +191,7 @@ def _references_of(expressions: Iterable[Node]) -> list[Reference]:
     for expression in expressions:
         if expression.get("class") == "COLUMN_REF":
             found.append(_reference_of(expression))
-        elif expression.get("type") == "OPERATOR_COALESCE" or _function_of(expression) in SAME_VALUE:
+        elif expression.get("type") in CHOICES or _function_of(expression) in SAME_VALUE:
             found += _references_of(_operands_of(expression))
     return found
 

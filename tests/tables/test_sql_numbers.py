@@ -128,3 +128,40 @@ def test_mostly_text_stays_text_beside_a_schema(topic_with: TopicWith, admin: Ad
     topic = topic_with(*objects("x", "b", "a"))
     admin.produce(topic, objects("x", 9), registry="local", schema=avro_file(tmp_path, x="long"))
     assert sql(f"select x from {topic} order by x")[0] == ["9", "a", "b"]
+
+
+@pytest.mark.parametrize(
+    "query",
+    [
+        "select * from {} order by 2",
+        "select *, id from {} order by 2",
+        "from {} order by all",
+        "from {} order by #2",
+        "select max(columns('price')) from {}",
+        "select max(b) from {} t(a, b)",
+        "summarize {}",
+    ],
+)
+def test_comparing_unnamed_columns_gets_a_warning(query: str, prices: str, tmp_path: Path) -> None:
+    (path := tmp_path / "a.csv").write_text(CSV)
+    assert "price has numbers in strings" in sql(query.format(prices))[1]
+    assert "price has cells that are not plain numbers" in sql(query.format(f"'{path}'"))[1]
+
+
+@pytest.mark.parametrize(
+    "query",
+    [
+        "select price from {0} union select price from {0} order by 1 desc",
+        "select max(b) from (select a b from (select price a from {}))",
+        "select case when zip is not null then price end p from {} order by p desc",
+    ],
+)
+def test_a_column_is_followed_through_a_query(query: str, prices: str, tmp_path: Path) -> None:
+    (path := tmp_path / "a.csv").write_text(CSV)
+    assert "price has numbers in strings" in sql(query.format(prices))[1]
+    assert sql(query.format(f"'{path}'"))[0][0] == 100
+
+
+def test_a_query_that_compares_no_text_gets_no_warning(prices: str) -> None:
+    assert sql(f"select _offset, *, price from {prices} order by 1") == ([0, 1, 2, 3], "")
+    assert sql(f"select count(*) from {prices} order by all") == ([4], "")
