@@ -6,7 +6,7 @@ import csv
 import os
 import re
 from collections import Counter
-from collections.abc import Callable, Iterable, Set
+from collections.abc import Callable, Iterable, Mapping, Set
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -27,13 +27,16 @@ CSV_NAME: Final = re.compile(r"(?i).+\.[ct]sv(\.(gz|zst|xz|bz2|lz4|zip))?")
 UNNAMED: Final = "column0"  # DuckDB's name for a first column without one, such as the index of pandas.
 PLAIN_CSV: Final = """header = false, delim = ',', quote = '"', escape = '"', comment = '', skip = 0, sample_size = -1"""
 # A number as people write it, also with a currency or a decimal comma. Leading zeros mean a code.
-NUMBER: Final = re.compile(r"[$€£]?[+-]?(0|[1-9][0-9]*)([.,' ][0-9]{3})*([.,][0-9]+)? ?[$€£%]?")
+NUMBER: Final = re.compile(
+    r" *([+-]?[$€£]|[$€£]?[+-])? ?"
+    r"((0|[1-9][0-9]*)([.,' ][0-9]{3})*([.,][0-9]+)?|[.][0-9]+)([eE][+-]?[0-9]+)? ?[$€£%]? *"
+)
 CODE: Final = "^(0[0-9]|[+][0-9]+$)"  # A number would lose the zero of a zip code, and the plus of a phone number.
-VOTING_ROWS_MAX: Final = 1000  # So many rows decide whether a column is meant to have numbers.
+VOTES_MAX: Final = 1000  # So many values decide whether a column is meant to have numbers.
 
 
 class Copy(NamedTuple):
-    """The query that reads the copy of a file, and the columns in which most cells look like numbers."""
+    """The query that reads the copy of a file, and the columns in which at least half of the values look like numbers."""
 
     query: str
     number_columns: set[str]
@@ -126,11 +129,32 @@ def _text_columns(database: Any, schema: str) -> set[str]:
     return {name for (name,) in database.execute(query).fetchall()}
 
 
-def _vote(cell: str) -> int:
-    """A word for a missing value says nothing about its column."""
-    if cell.strip().lower() in NULL_WORDS:
-        return 0
-    return 1 if NUMBER.fullmatch(cell) else -1
+def _is_missing(cell: str) -> bool:
+    """True for a cell such as `n/a` or `-`, which says nothing about its column."""
+    return cell.strip().lower() in NULL_WORDS or not any(map(str.isalnum, cell))
+
+
+class Votes:
+    """Finds the columns that are meant to have numbers, from the first values of each."""
+
+    def __init__(self, names: Iterable[str]) -> None:
+        self._undecided = set(names)
+        self._values: Counter[str] = Counter()
+        self._numbers: Counter[str] = Counter()
+
+    def add(self, row: Mapping[str, str]) -> None:
+        for name in tuple(self._undecided):
+            cell = row.get(name)
+            if not cell or _is_missing(cell):
+                continue
+            self._values[name] += 1
+            if NUMBER.fullmatch(cell):
+                self._numbers[name] += 1
+            if self._values[name] == VOTES_MAX:
+                self._undecided.remove(name)
+
+    def number_columns(self) -> set[str]:
+        return {name for name, count in self._numbers.items() if 2 * count >= self._values[name]}
 
 
 def _copied(path: Path, copy: Path, words: Set[str], warn: Callable[[str], None]) -> Copy | None:
@@ -138,19 +162,18 @@ def _copied(path: Path, copy: Path, words: Set[str], warn: Callable[[str], None]
     notes: list[str] = []
     row_count = 0
     has_unnamed = False
-    votes: Counter[str] = Counter()  # By column: the numbers, less the other cells.
     with opened(path) as source, copy.open("w", encoding="utf-8", newline="") as output:
         table = Table(lines_from(source, None), Options(), note=notes.append, fix="save the file as UTF-8")
         if table.may_lack_names and words.isdisjoint(name.lower() for name in table.names):
             warn(f"{path} is parsed by DuckDB, because line 1 may be a record, and the query uses none of its cells as a column")
             return None
+        votes = Votes(table.names)
         writer = csv.writer(output, quoting=csv.QUOTE_ALL, lineterminator="\n")
         for row in table:
             writer.writerow([row.get(name, "") for name in (*table.names, "")])
             has_unnamed |= "" in row
             row_count += 1
-            if row_count <= VOTING_ROWS_MAX:
-                votes.update({name: _vote(cell) for name, cell in row.items() if cell})
+            votes.add(row)
     for note in notes:
         warn(f"{path}: {note.partition('; if it is a record')[0]}")
     if not table.names:
@@ -161,4 +184,4 @@ def _copied(path: Path, copy: Path, words: Set[str], warn: Callable[[str], None]
         return Copy(f"select {', '.join(f'null::varchar as {column}' for column in columns)} limit 0", set())
     selected = ", ".join([unnamed, *columns] if has_unnamed else columns)
     query = f"select {selected} from read_csv({quoted_string(str(copy))}, {PLAIN_CSV}, names = [{', '.join(map(quoted_string, names))}])"
-    return Copy(query, {name for name, count in votes.items() if count > 0})
+    return Copy(query, votes.number_columns())

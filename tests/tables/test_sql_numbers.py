@@ -165,3 +165,25 @@ def test_a_column_is_followed_through_a_query(query: str, prices: str, tmp_path:
 def test_a_query_that_compares_no_text_gets_no_warning(prices: str) -> None:
     assert sql(f"select _offset, *, price from {prices} order by 1") == ([0, 1, 2, 3], "")
     assert sql(f"select count(*) from {prices} order by all") == ([4], "")
+
+
+def file_with(folder: Path, cells: list[Any]) -> str:
+    """Write a CSV file with these cells in its column `x`, and return its name in a query."""
+    path = folder / "a.csv"
+    path.write_text("id,x\n" + "".join(f"1,{cell}\n" for cell in cells))
+    return f"'{path}'"
+
+
+@pytest.mark.usefixtures("cluster")
+def test_numbers_of_a_file_are_found_in_any_form(tmp_path: Path) -> None:
+    for cells in (
+        ["9", "100", "-", "-", "-"],
+        ["n/a"] * 1000 + ["9", "100"],
+        [" 9", " 100", "n/a"],
+        ["9e0", "1e2", ".5", "n/a"],
+    ):
+        assert sql(f"select max(x) from {file_with(tmp_path, cells)}")[0] == [100]
+    limits = file_with(tmp_path, ["9", "100", "<5", ">1000"])
+    assert "compared as text" in sql(f"select max(x) from {limits}")[1]
+    debts = file_with(tmp_path, ["-$9", "-$100"])
+    assert "has numbers such as" in refusal(f"select max(x) from {debts}")
