@@ -21,7 +21,7 @@ from raftlog.text.tables import Table
 
 from .columns import distinct
 from .sql_text import quoted_name, quoted_string
-from .sql_uses import ColumnUses
+from .sql_uses import ColumnUses, TableUses
 
 CSV_NAME: Final = re.compile(r"(?i).+\.[ct]sv(\.(gz|zst|xz|bz2|lz4|zip))?")
 UNNAMED: Final = "column0"  # DuckDB's name for a first column without one, such as the index of pandas.
@@ -65,19 +65,32 @@ def csv_views(database: Any, names: Iterable[str], words: Set[str], uses: Column
             # The view has the name that DuckDB gives to a file, so that `cities.land` is a column of 'cities.csv'.
             schema, alias = f"raftlog_csv_{number}", path.name.strip(".").partition(".")[0]
             views[name] = f"{schema}.{quoted_name(alias)}"
-            database.execute(f"create schema {schema}; create view {views[name]} as {copy.query}").fetchall()
-            used = uses.of_table(name)
-            casts = []
-            for column in sorted(copy.number_columns & _text_columns(database, schema)):
-                kind = _number_type(database, views[name], name, column, warn) if column.lower() in used.numbers else None
-                if kind is not None:
-                    casts.append(f"try_cast({quoted_name(column)} as {kind}) as {quoted_name(column)}")
-                elif column.lower() in words or used.has_unnamed:
-                    fix = f"try_cast({quoted_name(column)} as double) converts the plain ones"
-                    warn(f"{name}: {column} has cells that are not plain numbers, so its numbers are compared as text; {fix}")
-            if casts:
-                database.execute(f"create or replace view {views[name]} as select * replace ({', '.join(casts)}) from ({copy.query})").fetchall()
+            database.execute(f"create schema {schema}").fetchall()
+            query = _with_numbers(database, copy, name, words, uses.of_table(name), warn)
+            database.execute(f"create view {views[name]} as {query}").fetchall()
     return views
+
+
+def _with_numbers(database: Any, copy: Copy, file: str, words: Set[str], uses: TableUses, warn: Callable[[str], None]) -> str:
+    """Return a query for the copy in which text is numbers where that is needed. Warn of the rest."""
+    rows = database.sql(copy.query)
+    casts = []
+    for column, found in zip(rows.columns, map(str, rows.types), strict=True):
+        name = quoted_name(column)
+        is_too_long = found == "BIGNUM"  # DuckDB can't export these integers.
+        if not is_too_long and (found != "VARCHAR" or column not in copy.number_columns):
+            continue
+        kind = None
+        if column.lower() in uses.numbers:
+            kind = _number_type(database, copy.query, file, column, warn)
+        if kind is None and (column.lower() in words or uses.has_unnamed):
+            problem = "more than 38 digits" if is_too_long else "cells that are not plain numbers"
+            fix = f"try_cast({name} as double) converts the plain ones"
+            warn(f"{file}: {column} has {problem}, so its numbers are compared as text; {fix}")
+        casts.append(f"try_cast({name}::varchar as {kind or 'varchar'}) as {name}")
+    if not casts:
+        return copy.query
+    return f"select * replace ({', '.join(casts)}) from ({copy.query})"
 
 
 def _keep_casts_from_reader(database: Any) -> None:
@@ -86,7 +99,7 @@ def _keep_casts_from_reader(database: Any) -> None:
         database.execute("set disabled_optimizers = 'type_pushdown'").fetchall()
 
 
-def _number_type(database: Any, view: str, file: str, column: str, warn: Callable[[str], None]) -> str | None:
+def _number_type(database: Any, rows: str, file: str, column: str, warn: Callable[[str], None]) -> str | None:
     """Return the type for the numbers in a column of text, or None if they are codes. Warn of the other cells, which become null.
 
     Raises InvalidArgument if one of those is a number, too.
@@ -95,16 +108,18 @@ def _number_type(database: Any, view: str, file: str, column: str, warn: Callabl
     query = f"""
         select
             bool_or(regexp_matches(cell, '{CODE}')),
-            bool_and(is_odd or (regexp_full_match(cell, '[+-]?[0-9]+') and try_cast(cell as bigint) is not null)),
+            bool_and(is_odd or regexp_full_match(cell, ' *[+-]?[0-9]+ *')),
+            bool_and(is_odd or try_cast(cell as bigint) is not null),
+            bool_and(is_odd or try_cast(cell as hugeint) is not null),
             bool_or(is_odd and regexp_matches(cell, '[\\pL\\pN]') and not list_contains(?, lower(trim(cell)))),
             any_value(cell) filter (is_odd and regexp_full_match(cell, ?)),
             count(*) filter (is_odd),
             min(place) filter (is_odd),
             arg_min(cell, place) filter (is_odd)
-        from (select row_number() over () as place, {name} as cell, try_cast({name} as double) is null as is_odd from {view})
+        from (select row_number() over () as place, {name}::varchar as cell, try_cast({name}::varchar as double) is null as is_odd from ({rows}))
         where cell is not null
     """
-    ((has_codes, is_whole, has_other_text, odd_number, odd_count, first_row, first_cell),) = database.execute(
+    ((has_codes, is_whole, is_bigint, is_hugeint, has_other_text, odd_number, odd_count, first_row, first_cell),) = database.execute(
         query, [sorted(NULL_WORDS), NUMBER.pattern]
     ).fetchall()
     if has_codes:
@@ -121,12 +136,12 @@ def _number_type(database: Any, view: str, file: str, column: str, warn: Callabl
             f"{file}: {column} is null in {counted(odd_count, 'row')} without a number. "
             f"The first is row {first_row}, with {quoted(first_cell)}; {name}::varchar keeps the text"
         )
-    return "bigint" if is_whole else "double"
-
-
-def _text_columns(database: Any, schema: str) -> set[str]:
-    query = f"select column_name from duckdb_columns() where schema_name = {quoted_string(schema)} and data_type = 'VARCHAR'"
-    return {name for (name,) in database.execute(query).fetchall()}
+    if not is_whole:
+        return "double"
+    if is_hugeint:
+        return "bigint" if is_bigint else "hugeint"
+    warn(f"{file}: {column} has more than 38 digits, so it is a double, which keeps 15; {name}::varchar keeps all")
+    return "double"
 
 
 def _is_missing(cell: str) -> bool:

@@ -187,3 +187,14 @@ def test_numbers_of_a_file_are_found_in_any_form(tmp_path: Path) -> None:
     assert "compared as text" in sql(f"select max(x) from {limits}")[1]
     debts = file_with(tmp_path, ["-$9", "-$100"])
     assert "has numbers such as" in refusal(f"select max(x) from {debts}")
+
+
+@pytest.mark.usefixtures("cluster")
+def test_long_integers_of_a_file_are_not_rounded_silently(tmp_path: Path) -> None:
+    ids = file_with(tmp_path, [2**64 + 1, 2**64, "n/a"])
+    assert sql(f"select distinct x from {ids} order by x")[0] == [2**64, 2**64 + 1, None]
+    extreme = file_with(tmp_path, [9, 10**40, 100])
+    assert sql(f"select x from {extreme}")[0] == ["9", str(10**40), "100"]
+    found, warning = sql(f"select x from {extreme} order by x")
+    assert found == [9, 100, 10**40]
+    assert "x has more than 38 digits, so it is a double" in warning
