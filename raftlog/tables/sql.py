@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import json
+import math
 import os
 import re
 import tempfile
-from collections.abc import Callable, Generator, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import replace
 from datetime import datetime
@@ -35,7 +36,7 @@ from .duckdb_types import check_exportable, with_json
 from .query_thread import QueryThread
 from .scan import count_of
 from .sql_csv import csv_views
-from .sql_overflow import OVERFLOW, Operand, Operands, Overflow, spooled, warning_of
+from .sql_overflow import HELD_BYTES_MAX, OVERFLOW, Operand, Operands, Overflow, spooled, warning_of
 from .sql_uses import ColumnUses
 from .table import Cut, Misfits, TopicTable, progress_of
 
@@ -84,24 +85,24 @@ def query(
     """
     warn = cache(warn)  # Each attempt has the same warnings.
     request = Request(text, registry, sample, latest, types, is_one_of_several, confined_bytes)
-    widened: list[Operand] = []
+    widened: dict[tuple[str, str], Operand] = {}  # By table and name.
     overflows: list[Overflow] = []
     with ExitStack() as stack:
         while True:
             try:
-                rows = stack.enter_context(_attempt(client, request, widened, Scans(client, warn, progress), check))
+                rows = stack.enter_context(_attempt(client, request, list(widened.values()), Scans(client, warn, progress), check))
                 break
             except Overflow as overflow:
                 overflows.append(overflow)
                 operand = overflow.operand
                 if operand is None or not operand.may_widen or len(overflows) == ATTEMPTS_MAX or _reads_pipe(request):
                     raise overflows[0] from None
-                widened.append(operand)
+                widened[operand.topic, operand.name] = operand
             except InvalidArgument:
                 if not overflows:
                     raise
                 raise overflows[0] from None  # A function does not take the wider type.
-        for operand in widened:
+        for operand in widened.values():
             warn(warning_of(operand))
         yield rows
 
@@ -153,7 +154,10 @@ def _attempt(
                 text = sql_text.select_of_names(sorted(topic for topic in topics if not topic.startswith("__")))
             tables = _tables_in(database, text, topics, is_confined=confined_bytes is not None)
             names = _topics_among(tables.names, topics)
-            text = _rewritten(database, text, tables, topics, widened, Path(spill) if spill else None, warn)
+            views = _views_of_files(database, text, tables, topics, Path(spill), warn) if spill else {}
+            for file, view in views.items():
+                _add_operands(database.sql(f"from {view}"), file, tables.uses, widened, scans.operands)
+            text = _rewritten(database, text, tables, widened, views)
             latest = [(_topics_among([[name]], topics) or [name])[0] for name in request.latest]
             if unused := set(latest) - set(topics if request.is_one_of_several else names):
                 raise InvalidArgument(f"the latest records of {min(unused)!r} are wanted, but the query reads no such topic")
@@ -185,9 +189,11 @@ def _attempt(
 
         # A query can run again only while the caller has none of its rows.
         batches = computed()
-        if spill and scans.operands.has_wide_decimals:
+        if spill and scans.operands:
+            size_bytes_max = math.inf if scans.operands.has_wide_decimals else HELD_BYTES_MAX
+            path = Path(spill, "result.arrows")
             with scans.own_errors():
-                batches = stack.enter_context(spooled(schema, batches, Path(spill, "result.arrows")))
+                batches = stack.enter_context(spooled(schema, batches, path, size_bytes_max=size_bytes_max))
         elif scans.operands:
             batches = chain(list(islice(batches, 1)), batches)
         yield pa.RecordBatchReader.from_batches(schema, batches)
@@ -254,10 +260,27 @@ def _words_in(node: Any) -> Iterator[str]:
         yield from _words_in(inner)
 
 
-def _rewritten(
-    database: Any, text: str, tables: Tables, topics: Sequence[str], widened: Sequence[Operand], folder: Path | None, warn: Callable[[str], None]
-) -> str:
-    """Return the query that DuckDB runs, and create what it uses. Without a `folder` for copies, it reads no files. Raises ClientError."""
+def _views_of_files(database: Any, text: str, tables: Tables, topics: Sequence[str], folder: Path, warn: Callable[[str], None]) -> dict[str, str]:
+    """Return a view for each local CSV file of the query. `folder` gets copies. Raises ClientError."""
+    files = [".".join(parts) for parts in tables.names if not _topics_among([parts], topics)]
+    tokens = sql_text.tokens_of(text)
+    words = {token.name.lower() for token in tokens if not token.is_string and not token.text[0].isdecimal()}
+    return csv_views(database, files, words, tables.uses, folder, warn)
+
+
+def _add_operands(rows: Any, file: str, uses: ColumnUses, widened: Sequence[Operand], operands: Operands) -> None:
+    """Find the columns of a file that may overflow, and their largest values."""
+    kinds = {"BIGINT": pa.int64(), "HUGEINT": pa.decimal128(38, 0)}
+    columns = zip(rows.columns, map(str, rows.types), strict=True)
+    schema = pa.schema([(name, kinds[kind]) for name, kind in columns if kind in kinds])
+    operands.choose(file, schema, uses, widened)
+    if names := operands.columns_of(file):
+        for batch in rows.project(", ".join(map(sql_text.quoted_name, names))).to_arrow_reader(RESULT_ROWS):
+            operands.add(file, batch)
+
+
+def _rewritten(database: Any, text: str, tables: Tables, widened: Sequence[Operand], views: Mapping[str, str]) -> str:
+    """Return the query that DuckDB runs, and create the macros that it uses."""
     tokens = sql_text.tokens_of(text)
     edits = sql_text.header_edits(tokens)
     if edits:
@@ -267,10 +290,7 @@ def _rewritten(
     for operand in widened:
         starts = tables.uses.starts_in_expressions(operand.name, operand.topic)
         edits += sql_text.cast_edits(tokens, starts, operand.wider_type)
-    if folder is not None:
-        files = [".".join(parts) for parts in tables.names if not _topics_among([parts], topics)]
-        words = {token.name.lower() for token in tokens if not token.is_string and not token.text[0].isdecimal()}
-        edits += sql_text.table_edits(tokens, tables.starts, csv_views(database, files, words, tables.uses, folder, warn))
+    edits += sql_text.table_edits(tokens, tables.starts, views)
     return sql_text.edited(text, edits)
 
 
@@ -331,7 +351,7 @@ class Scans(Events):
             reason = str(error).partition("\n\nLINE ")[0]
             if OVERFLOW.search(reason):
                 self._misfits = []  # Their count is incomplete, and the next attempt has its own.
-                raise Overflow(reason, self.operands.most_extreme()) from None
+                raise Overflow(reason, self.operands.most_extreme(reason)) from None
             missing = NO_TABLE.match(reason)
             if missing and missing[1] in self.topic_names:
                 reason = f"the topic {missing[1]} must be named in the query itself, and not in a string"

@@ -10,6 +10,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from decimal import Decimal
+from itertools import chain
 from pathlib import Path
 from typing import Final
 
@@ -29,6 +30,8 @@ OVERFLOW: Final = re.compile(
     r"Out of Range Error: (Overflow|Needed scale|\w+ is out of range)"
     r"|Conversion Error: (Could not cast|Casting) value .* DECIMAL\("
 )
+OF_HUGEINT: Final = re.compile(r"INT128|HUGEINT")
+HELD_BYTES_MAX: Final = 64 * 2**20  # So much of a result waits in a file, in case a later row overflows.
 # DuckDB stores a decimal with more digits in its widest type, and has none to compare it in.
 NARROW_DIGITS_MAX: Final = 18
 
@@ -37,11 +40,12 @@ NARROW_DIGITS_MAX: Final = 18
 class Operand:
     """A field of numbers that a query computes with, and its largest value so far."""
 
-    topic: str
+    topic: str  # This may also be the name of a CSV file.
     place: Place
     type: Type
     largest: Decimal = Decimal(0)
     record: str = ""  # It says where that value is.
+    is_hugeint: bool = False  # This attempt has widened it already.
 
     @property
     def name(self) -> str:
@@ -53,7 +57,7 @@ class Operand:
 
     @property
     def wider_type(self) -> str:
-        return "hugeint" if types.is_integer(self.type) else "double"
+        return "hugeint" if types.is_integer(self.type) and not self.is_hugeint else "double"
 
     @property
     def is_wide_decimal(self) -> bool:
@@ -74,7 +78,7 @@ class Operand:
             if not size.is_finite() or size <= self.largest:
                 continue
             self.largest = size
-            if ITEM not in self.place:
+            if ITEM not in self.place and {PARTITION, OFFSET} <= set(batch.schema.names):
                 row = pc.index(values, extreme).as_py()
                 self.record = f"partition {batch[PARTITION][row]}, offset {batch[OFFSET][row]}"
 
@@ -112,25 +116,34 @@ class Operands:
 
     def choose(self, topic: str, schema: pa.Schema, uses: ColumnUses, widened: Sequence[Operand]) -> None:
         """Take the columns of one topic."""
-        done = {(operand.topic, operand.name) for operand in widened}
+        wider_types = {(operand.topic, operand.name): operand.wider_type for operand in widened}
         fields = [field for field in schema if field.name == KEY or field.name not in OF_RECORD]
         for place, kind in simple_types(pa.struct(fields)):
             operand = Operand(topic, place, kind)
-            if not is_number(kind) or (topic, operand.name) in done:
+            wider_type = wider_types.get((topic, operand.name))
+            if not is_number(kind) or wider_type == "double":
                 continue
+            operand.is_hugeint = wider_type == "hugeint"
             may_overflow = operand.is_wide_decimal or uses.is_in_arithmetic(operand.name)
             if may_overflow and uses.starts_in_expressions(operand.name, topic):
                 self._all.append(operand)
+
+    def columns_of(self, topic: str) -> list[str]:
+        return [str(operand.place[0]) for operand in self._all if operand.topic == topic]
 
     def add(self, topic: str, batch: pa.RecordBatch) -> None:
         for operand in self._all:
             if operand.topic == topic:
                 operand.add(batch)
 
-    def most_extreme(self) -> Operand | None:
-        """A double comes last, because it has no wider type, and most operations take any."""
-        exact = [operand for operand in self._all if operand.may_widen]
-        return max(exact or self._all, key=lambda operand: operand.digits, default=None)
+    def most_extreme(self, reason: str) -> Operand | None:
+        """Return the likely cause of DuckDB's error.
+
+        A double comes last, because it has no wider type, and most operations take any.
+        """
+        suspects = [each for each in self._all if not each.is_hugeint or OF_HUGEINT.search(reason)]
+        exact = [operand for operand in suspects if operand.may_widen]
+        return max(exact or suspects, key=lambda operand: operand.digits, default=None)
 
 
 def warning_of(operand: Operand) -> str:
@@ -139,10 +152,12 @@ def warning_of(operand: Operand) -> str:
 
 
 @contextmanager
-def spooled(schema: pa.Schema, batches: Iterator[pa.RecordBatch], path: Path) -> Iterator[Iterator[pa.RecordBatch]]:
-    """Compute all batches now, and return them from a file."""
+def spooled(schema: pa.Schema, batches: Iterator[pa.RecordBatch], path: Path, *, size_bytes_max: float) -> Iterator[Iterator[pa.RecordBatch]]:
+    """Compute the first batches now, into a file of about this size. Return them, and then the rest."""
     with pa.OSFile(str(path), "wb") as file, pa.ipc.new_stream(file, schema) as writer:
         for batch in batches:
             writer.write_batch(batch)
+            if file.tell() >= size_bytes_max:
+                break
     with pa.OSFile(str(path)) as file:
-        yield iter(pa.ipc.open_stream(file))
+        yield chain(pa.ipc.open_stream(file), batches)

@@ -57,7 +57,30 @@ def test_only_the_extreme_column_is_widened(topic_with: TopicWith) -> None:
 def test_the_largest_long_is_multiplied_exactly(topic_with: TopicWith) -> None:
     topic = topic_with(*objects("x", 3, LONG_MAX))
     assert sql(f"select x * x from {topic}")[0] == [9, LONG_MAX**2]
-    assert "offset 1; write x::double" in refusal(f"select x * x * x from {topic}", status=1)
+    (small, large), warning = sql(f"select x * x * x from {topic}")
+    assert (small, float(large)) == (27, pytest.approx(LONG_MAX**3))
+    assert "offset 1; so it computes with the type double" in warning
+    assert "hugeint" not in warning
+
+
+def test_two_extreme_integers_stay_exact(topic_with: TopicWith) -> None:
+    topic = topic_with(json.dumps({"x": LONG_MAX, "y": LONG_MAX}))
+    assert sql(f"select x * 2 + y * 2 from {topic}")[0] == [4 * LONG_MAX]
+
+
+def test_a_late_integer_fails_no_query(topic_with: TopicWith, monkeypatch: pytest.MonkeyPatch) -> None:
+    topic = topic_with(*objects("x", *[1] * 20_000, LONG_MAX))
+    assert sql(f"select x * 2 from {topic}")[0] == [2] * 20_000 + [2 * LONG_MAX]
+    monkeypatch.setattr("raftlog.tables.sql.HELD_BYTES_MAX", 1)
+    assert sql(f"select x - 1 from {topic}")[0] == [0] * 20_000 + [LONG_MAX - 1]
+
+
+@pytest.mark.usefixtures("cluster")
+def test_an_extreme_integer_of_a_file_fails_no_query(tmp_path: Path) -> None:
+    found, warning = sql(f"select id + x * x from {file_with(tmp_path, [3, LONG_MAX, 'n/a'])}")
+    assert found == [10, LONG_MAX**2 + 1, None]
+    assert "a.csv: the query overflows with x" in warning
+    assert "overflows with id" not in warning
 
 
 def test_a_late_decimal_repeats_no_row(topic_with: TopicWith, admin: Admin, tmp_path: Path) -> None:
