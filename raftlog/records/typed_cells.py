@@ -18,13 +18,13 @@ from .codec import Schema, format_of
 from .declared_types import ColumnType, Declaration, text_of_place
 from .formats.avro_logical import RANGES, Date, Timestamp
 from .formats.problems import BeyondLimit, Mismatch, quoted
+from .formats.time_digits import is_usual_count
 from .formats.values import Cell, boolean_of, exact_of, float_of, integer_of, parsed, structure_of
 from .text import Record, Refuse, take_or_raise
 
 DIGITS: Final = re.compile(r"\s*[+-]?[0-9]{1,19}\s*")
 NANOSECONDS: Final = re.compile(r"(?<=:[0-9]{2}\.[0-9]{6})[0-9]{1,3}(?![0-9])")  # The digits after the microseconds.
 TEXT_TYPES: Final = ("string", "binary")
-USUAL_SECONDS: Final = range(10**8, 10**11)  # From 1973 to 5138, as for the values of a topic.
 
 
 class TypedCells:
@@ -141,7 +141,7 @@ def _decimal_of(cell: Cell, kind: ColumnType) -> Raw:
 def _count_since_1970(cell: Cell, kind: ColumnType, *, per_second: int) -> int:
     """Raise Mismatch for a number that probably has another unit."""
     count = int(cell)
-    if count and abs(count) // per_second not in USUAL_SECONDS:
+    if not is_usual_count(count, per_second=per_second):
         problem = f"{count} is not of type timestamp({kind.unit})"
         raise Mismatch(f"{problem}: it has another unit, or is an unusual time; declare long to keep it")
     return count

@@ -16,6 +16,7 @@ YEARS: Final = range(1900, 2100)
 DAYS_END: Final = 100_000  # In the year 2243.
 USUAL_DAYS: Final = range(20_000, 22_000)  # From 2024 to 2030. A few could be dates, but files with such dates mostly have others, too.
 USUAL_MS: Final = range(10**12, 4_102_444_800_000)  # From 2001 to 2099. Some of these look like dates by chance.
+USUAL_SECONDS: Final = range(10**8, 10**11)  # From 1973 to 5138.
 CLOCK_MAX: Final = 240_000  # 24:00:00.
 DAY_S: Final = 86_400
 
@@ -50,6 +51,15 @@ def check_timestamp(value: Any, number: int, name: str) -> None:
         if _may_be_date(value, number):
             instead = "the nanoseconds since 1970" if name.endswith("nanos") else "a time such as 2026-01-31T12:00:00Z"
             raise Mismatch(f"{quoted(value)} may be a date or a number: write {instead} (the type is {name})")
+
+
+def is_usual_count(count: int, *, per_second: int) -> bool:
+    """True if a number since 1970 probably has the unit that it was declared with."""
+    seconds = abs(count) // per_second
+    if per_second == 1 and DAYS_END <= seconds < USUAL_SECONDS.start:
+        # No unit is coarser than seconds, so only a date such as 20260131 can be mistaken for them.
+        return count < 0 or not _may_be_date(str(count), count)
+    return count == 0 or seconds in USUAL_SECONDS
 
 
 def check_time_of_day(value: Any, number: int, name: str) -> None:

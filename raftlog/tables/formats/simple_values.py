@@ -19,6 +19,7 @@ from msgspec import Raw
 from pyarrow import types
 
 from raftlog.records.formats.problems import Mismatch, is_not, quoted
+from raftlog.records.formats.time_digits import is_usual_count
 from raftlog.records.formats.values import NOT_FINITE_NAMES, Cell, boolean_of, decimal_of, float_of, integer_of, utf_8_of
 from raftlog.text import exact_json
 
@@ -36,7 +37,6 @@ EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 INT64: Final = integers_of(pa.int64())
 DOUBLE_WHOLE_MAX: Final = 2**53
 SAFE_DIGITS: Final = 15  # A double keeps every number with so many digits.
-USUAL_SECONDS: Final = range(10**8, 10**11)  # From 1973 to 5138. Other numbers probably have another unit.
 
 
 def strict_parser(kind: Type) -> Convert | None:
@@ -169,7 +169,7 @@ def _timestamp_or_count_of(kind: Type, value: Any) -> int:
         count = integer_of(value, INT64, str(kind))
     except Mismatch:
         return _timestamp_of(kind, value)
-    if count and abs(count) // PER_SECOND[kind.unit] not in USUAL_SECONDS:
+    if not is_usual_count(count, per_second=PER_SECOND[kind.unit]):
         raise Mismatch(f"{count} is not of type {kind}: it is an unusual time, for which you can declare long, or it has another unit")
     return count
 
