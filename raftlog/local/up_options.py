@@ -16,7 +16,8 @@ from .node_files import ALL_ADDRESSES, OF_ONE_NODE
 
 HOST: Final = "127.0.0.1"
 FLUSH: Final = "log.flush.interval.messages"  # It is 1 in a durable cluster.
-ALLOWED_FOR_ALL: Final = ("process.roles", "cordoned.log.dirs")  # One value of these may suit all nodes.
+# One value of these may suit all nodes. Nodes ignore `broker.id`, and say so in their logs.
+ALLOWED_FOR_ALL: Final = ("process.roles", "cordoned.log.dirs", "broker.id")
 
 
 class Place(NamedTuple):

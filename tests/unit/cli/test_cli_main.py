@@ -16,7 +16,7 @@ from raftlog.local.cluster_files import make_durable, prepare
 from raftlog.local.first_start import FirstStart
 from raftlog.local.node_files import client_address, read_properties
 from raftlog.local.ports import free_ports
-from raftlog.local.up_options import place_of
+from raftlog.local.up_options import UpOptions, place_of
 
 
 @pytest.fixture
@@ -224,6 +224,11 @@ def test_up_reports_a_port_in_use(tmp_path: Path, capsys: pytest.CaptureFixture[
         port = taken.getsockname()[1]
         assert run(["up", "--nodes", "1", "--dir", str(tmp_path), "--base-port", str(port)]) == 1
     assert f"can't listen on 127.0.0.1:{port}" in one_line(capsys.readouterr().err)
+
+
+def test_up_takes_the_broker_id_that_nodes_ignore(tmp_path: Path) -> None:
+    options = UpOptions(directory=tmp_path, nodes=1, settings={"broker.id": "1"})
+    assert options.settings == {"broker.id": "1"}
 
 
 def test_up_for_other_machines(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
