@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from raftlog.records.declared_types import ITEM, Place
@@ -58,6 +58,7 @@ class ColumnUses:
         self._in_arithmetic: set[str] = set()
         self._has_unnamed = False
         self._originals: defaultdict[str, set[str]] = defaultdict(set)  # By their aliases.
+        self._inputs: defaultdict[str, set[str]] = defaultdict(set)  # By the aliases of their results.
         self._tables: defaultdict[str, set[str]] = defaultdict(set)  # By their aliases.
         self._references: dict[int, Reference] = {}  # By their starts in the text.
         self._bare_starts: set[int] = set()
@@ -68,7 +69,7 @@ class ColumnUses:
         return TableUses(compared=compared, numbers=numbers, has_unnamed=self._has_unnamed)
 
     def is_in_arithmetic(self, name: str) -> bool:
-        return name in self._with_originals(self._in_arithmetic)
+        return name in _followed(self._in_arithmetic, self._inputs)
 
     def starts_in_expressions(self, name: str, table: str) -> list[int]:
         """Return where the text has a column, unless it only selects, groups, sorts or casts it."""
@@ -77,14 +78,7 @@ class ColumnUses:
     def _names(self, references: Iterable[Reference], table: str) -> frozenset[str]:
         """Leave out the columns that the query takes from other topics."""
         own = {table.lower()}
-        return self._with_originals({each.name for each in references if own <= self._tables.get(each.table, own)})
-
-    def _with_originals(self, names: set[str]) -> frozenset[str]:
-        found = set(names)
-        while names:  # An alias may stand for another alias.
-            names = {each for name in names for each in self._originals.get(name, ())} - found
-            found |= names
-        return frozenset(found)
+        return _followed({each.name for each in references if own <= self._tables.get(each.table, own)}, self._originals)
 
     def add(self, node: Node) -> None:
         """Take each node of the query, in any order."""
@@ -114,6 +108,7 @@ class ColumnUses:
                 self._tables[alias or table].add(table)
         elif alias:
             self._originals[alias].update(each.name for each in _references_of([node]))
+            self._inputs[alias].update(_names_within([node]))
 
     def _add_starts(self, node: Node) -> None:
         if node.get("class") == "COLUMN_REF" and "query_location" in node:
@@ -123,6 +118,15 @@ class ColumnUses:
             bare += _operands_of(node)
         columns = [each for each in bare if each.get("class") == "COLUMN_REF"]
         self._bare_starts.update(column.get("query_location", -1) for column in columns)
+
+
+def _followed(names: set[str], aliases: Mapping[str, set[str]]) -> frozenset[str]:
+    """Return the names, and all that they stand for. An alias may stand for another alias."""
+    found = set(names)
+    while names:
+        names = {each for name in names for each in aliases.get(name, ())} - found
+        found |= names
+    return frozenset(found)
 
 
 def _function_of(node: Node) -> str:
@@ -173,7 +177,8 @@ def _hides_names(node: Node) -> bool:
     """True if the query may compare a column here whose name it does not say."""
     is_positional = node.get("class") == "POSITIONAL_REFERENCE"
     is_summary = node.get("show_type") == "SUMMARY"
-    renames = node.get("type") == "BASE_TABLE" and bool(node.get("column_name_alias"))
+    new_names = node.get("column_name_alias") or node.get("aliases") or node.get("rename_list")
+    renames = bool(new_names) and node.get("type") != "TABLE_FUNCTION"
     compared = list(_sorted_by(node)) if "modifiers" in node else []
     if NUMBER_FUNCTION.fullmatch(_function_of(node)) or BY_SIZE.fullmatch(str(node.get("type"))):
         compared += _operands_of(node)

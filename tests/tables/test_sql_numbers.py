@@ -57,6 +57,7 @@ def test_only_the_extreme_column_is_widened(topic_with: TopicWith) -> None:
 def test_the_largest_long_is_multiplied_exactly(topic_with: TopicWith) -> None:
     topic = topic_with(*objects("x", 3, LONG_MAX))
     assert sql(f"select x * x from {topic}")[0] == [9, LONG_MAX**2]
+    assert sql(f"select m * m from (select max(x) m from {topic})")[0] == [LONG_MAX**2]
     (small, large), warning = sql(f"select x * x * x from {topic}")
     assert (small, float(large)) == (27, pytest.approx(LONG_MAX**3))
     assert "offset 1; so it computes with the type double" in warning
@@ -162,6 +163,7 @@ def test_mostly_text_stays_text_beside_a_schema(topic_with: TopicWith, admin: Ad
         "from {} order by #2",
         "select max(columns('price')) from {}",
         "select max(b) from {} t(a, b)",
+        "with t(a, b) as (from {}) select max(b) from t",
         "summarize {}",
     ],
 )
