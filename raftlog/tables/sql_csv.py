@@ -72,7 +72,7 @@ def csv_views(database: Any, names: Iterable[str], words: Set[str], uses: Column
 
 
 def _with_numbers(database: Any, copy: Copy, file: str, words: Set[str], uses: TableUses, warn: Callable[[str], None]) -> str:
-    """Return a query for the copy in which text is numbers where that is needed. Warn of the rest."""
+    """Return a query that converts the text columns that are used as numbers. Warn of others."""
     rows = database.sql(copy.query)
     casts = []
     for column, found in zip(rows.columns, map(str, rows.types), strict=True):

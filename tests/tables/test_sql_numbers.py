@@ -223,3 +223,10 @@ def test_long_integers_of_a_file_are_not_rounded_silently(tmp_path: Path) -> Non
     found, warning = sql(f"select x from {extreme} order by x")
     assert found == [9, 100, 10**40]
     assert "x has more than 38 digits, so it is a double" in warning
+
+
+def test_equal_plain_numbers_are_one_group_unless_they_are_cast(topic_with: TopicWith) -> None:
+    topic = topic_with("1.1", "1.10", "2")
+    assert sql(f"select count(*) from {topic} group by value order by value")[0] == [2, 1]
+    found, _ = sql(f"select distinct value::varchar from {topic} order by 1")
+    assert found == ["1.1", "1.10", "2"]
