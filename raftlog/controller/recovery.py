@@ -67,7 +67,7 @@ class Recovery:
             name = TopicPartition(image.topic_names.get(log.topic_id) or "", log.partition_index)
             if leaderless(image, name):
                 end = LogEnd(log.last_epoch, log.end_offset)
-                epochs = tuple((each.epoch, each.start_offset) for each in log.uncommitted_epochs)
+                epochs = tuple((each.epoch, each.start_offset) for each in log.last_epochs)
                 report = Report(request.broker_epoch, log.leader_epoch, end, log.was_durable, log.is_doubtful, epochs, log.high_watermark)
                 self.reports.setdefault((log.topic_id, name.partition), {})[request.broker_id] = report
                 self._leaderless.setdefault(name, None)

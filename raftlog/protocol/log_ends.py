@@ -55,8 +55,8 @@ class ReportedLog:
     end_offset: int = field(metadata={"kafka_type": "int64"})
     was_durable: bool = field(metadata={"kafka_type": "bool"})
     is_doubtful: bool = field(metadata={"kafka_type": "bool"})
-    # The epochs of the records above the high watermark. Earlier releases neither send nor read them.
-    uncommitted_epochs: tuple[ReportedEpoch, ...] = field(metadata={"tag": 0}, default=())
+    # The log's newest epochs. Earlier releases send only those above the high watermark, or none.
+    last_epochs: tuple[ReportedEpoch, ...] = field(metadata={"tag": 0}, default=())
     high_watermark: int = field(metadata={"kafka_type": "int64", "tag": 1}, default=NOT_REPORTED)
 
 

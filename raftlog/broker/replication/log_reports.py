@@ -24,10 +24,8 @@ from raftlog.protocol.apis import ApiKey
 from raftlog.storage.manager import LogManager
 
 REQUEST_TIMEOUT_MS: Final = 5_000
-LOGS_PER_REQUEST_MAX: Final = 500  # They take 3 ms to encode.
-# A report names at most this many uncommitted epochs for each log.
-# A log has more only if its high watermark was lost.
-EPOCHS_MAX: Final = 8
+LOGS_PER_REQUEST_MAX: Final = 250  # With all their epochs, they take 4 ms to encode and 7 ms to decode.
+EPOCHS_MAX: Final = 8  # In the report of one log.
 PARTITIONS_PER_SLICE: Final = 500  # Looked at in one turn of the event loop.
 PAUSE_MS_PER_PARTITION: Final = 0.05  # Between two rounds, so that they take a small share of the time with thousands of partitions.
 RETRY_PAUSE_MS: Final = 500
@@ -131,7 +129,9 @@ class LogReports(OccasionalWork):
         self._reported.update(due)
 
     def _fields(self, partition: Partition) -> dict[str, Any]:
-        log = partition.log
+        log, state = partition.log, self._hosted.image.partition(partition.name)
+        is_doubtful = partition.name in self._logs.standing.doubtful
+        was_in_sync = state is not None and self._hosted.node_id in state.last_known_elr
         return {
             "topic_id": partition.topic_id,
             "partition_index": partition.name.partition,
@@ -139,16 +139,15 @@ class LogReports(OccasionalWork):
             "last_epoch": log.epochs.epoch_at(log.log_end_offset - 1),
             "end_offset": log.log_end_offset,
             "was_durable": partition.name in self._logs.standing.durable,
-            "is_doubtful": partition.name in self._logs.standing.doubtful,
-            "uncommitted_epochs": _uncommitted_epochs(partition),
+            "is_doubtful": is_doubtful,
+            # The controller believes an in-sync log without them, and they cost the most time.
+            "last_epochs": [] if was_in_sync and not is_doubtful else _last_epochs(partition),
             "high_watermark": partition.high_watermark,
         }
 
 
-def _uncommitted_epochs(partition: Partition) -> list[dict[str, int]]:
-    """Return the epochs of the records above the high watermark. Only there can a log diverge."""
+def _last_epochs(partition: Partition) -> list[dict[str, int]]:
+    """Return the newest epochs that have records. They show whether the log contains another one."""
     epochs, end_offset = partition.log.epochs, partition.log.log_end_offset
-    if partition.high_watermark >= end_offset:
-        return []
-    starts = [partition.high_watermark, *epochs.starts_between(partition.high_watermark, end_offset)]
-    return [{"epoch": epochs.epoch_at(start), "start_offset": start} for start in starts[-EPOCHS_MAX:]]
+    starts = epochs.starts_between(-1, end_offset)[-EPOCHS_MAX:]
+    return [{"epoch": epochs.epoch_at(start), "start_offset": start} for start in starts]

@@ -7,10 +7,11 @@ Brokers report where their logs of such partitions end. The logs are compared by
 - all replicas have reported, and none of these has a doubtful log. Then no copy exists that has more committed records. A replica that left
   the ISR earlier counts, too: it may have on its disk what the others had only in memory.
 
-A replica that left the ISR earlier, or has a doubtful log, can win only if its log is known to
-continue theirs. It may be a deposed leader: its last epoch is the newest, but the next leader has
-committed older records at the same offsets, and has written none of its own (figure 8 of the Raft
-paper). If its report can't tell which is true, only a durable replica gives a proof.
+A replica that left the ISR earlier, or has a doubtful log, can win only if its log contains the
+best in-sync log. Two logs that have the same epoch at an offset are equal up to there, so one epoch
+decides that. A newer last epoch is not enough: the replica may be a deposed leader whose records
+were never committed (figure 8 of the Raft paper), or an unclean election may have given them up.
+If its report can't tell, only a durable replica gives a proof.
 
 After the recovery of a quorum, to which the operator has consented, nobody knows who was in sync. `last_known_elr` then has all replicas
 that still have their disks, and all of them must report.
@@ -32,6 +33,7 @@ from raftlog.core.controller.elections import Election, allows_unclean, change_p
 from raftlog.core.decision import Deciding, Decision
 from raftlog.core.metadata import records as r
 from raftlog.core.metadata.features import LOG_REPORTS_FEATURE
+from raftlog.core.metadata.history import Elections
 from raftlog.core.metadata.image import MetadataImage, Partition
 from raftlog.errors import ErrorCode
 from raftlog.ids import NO_LEADER_EPOCH, NO_NODE, BrokerEpoch, LeaderEpoch, NodeId, Offset, TopicId, TopicPartition
@@ -58,25 +60,31 @@ class Report(NamedTuple):
     end: LogEnd
     was_durable: bool = False
     is_doubtful: bool = False
-    uncommitted_epochs: tuple[tuple[LeaderEpoch, Offset], ...] = ()  # With their first offsets.
+    last_epochs: tuple[tuple[LeaderEpoch, Offset], ...] = ()  # With their first offsets.
     high_watermark: Offset = NOT_REPORTED
 
-    def lineage(self, in_sync: LogEnd) -> Lineage:
-        """Compare this log with that of a replica which was in sync."""
-        if in_sync.last_epoch == NO_LEADER_EPOCH or self.end.last_epoch <= in_sync.last_epoch:
+    def lineage(self, in_sync: LogEnd, elections: Elections) -> Lineage:
+        """Tell whether this log contains that of a replica which was in sync."""
+        is_ahead = most_complete({0: in_sync, 1: self.end}) == 1
+        if not is_ahead or in_sync.last_epoch == NO_LEADER_EPOCH:
             return Lineage.AGREES
-        if self.end.end_offset <= in_sync.end_offset:
-            # The logs contradict each other. If this one was committed, either an unclean election
-            # has given it up, or a power loss has undone a truncation of the other one.
-            was_committed = self.high_watermark >= self.end.end_offset
-            return Lineage.UNKNOWN if was_committed else Lineage.DIVERGES
-        if self.high_watermark >= in_sync.end_offset:
-            return Lineage.AGREES  # All its records at the offsets that both have are committed.
-        epochs = [epoch for epoch, start in self.uncommitted_epochs if start < in_sync.end_offset]
-        if not epochs:
-            return Lineage.UNKNOWN
-        is_same = epochs[-1] in (in_sync.last_epoch, NO_LEADER_EPOCH)
-        return Lineage.AGREES if is_same else Lineage.DIVERGES
+        epoch = self._epoch_at(in_sync.end_offset - 1)
+        if in_sync.last_epoch in (epoch, self.end.last_epoch):
+            return Lineage.AGREES
+
+        # A high watermark counts only if no later election can have given up the records below it.
+        is_valid = elections.are_clean_after(max(self.end.last_epoch, 0))
+        is_committed = is_valid and self.high_watermark >= min(self.end.end_offset, in_sync.end_offset)
+        if epoch == NO_LEADER_EPOCH and self.end.end_offset > in_sync.end_offset:
+            # The record is deleted, or the report does not reach back to it.
+            return Lineage.AGREES if is_committed else Lineage.UNKNOWN
+        # The logs differ. If this one is right, a power loss has undone a truncation of the other.
+        return Lineage.UNKNOWN if is_committed else Lineage.DIVERGES
+
+    def _epoch_at(self, offset: Offset) -> LeaderEpoch:
+        """Return the epoch of a record, or NO_LEADER_EPOCH if the report does not have it."""
+        epochs = [epoch for epoch, start in self.last_epochs if start <= offset < self.end.end_offset]
+        return epochs[-1] if epochs else NO_LEADER_EPOCH
 
 
 Reports: TypeAlias = Mapping[tuple[TopicId, int], Mapping[NodeId, Report]]
@@ -146,11 +154,12 @@ class Candidates:
 
     def _lineage(self, node_id: NodeId, *, among: Iterable[NodeId]) -> Lineage:
         """Compare a replica with the most complete of these that were in sync and still have their logs."""
-        if node_id not in self.reports or (self._is_recovered and node_id in self._members):
+        report = self.reports.get(node_id)
+        if report is None or (node_id in self._members and (self._is_recovered or not report.is_doubtful)):
             return Lineage.AGREES
         members = [self.reports[other] for other in among if other in self._members]
-        ends = [report.end for report in members if not report.is_doubtful]
-        return self.reports[node_id].lineage(max(ends)) if ends else Lineage.AGREES
+        ends = [member.end for member in members if not member.is_doubtful]
+        return report.lineage(max(ends), self.partition.elections) if ends else Lineage.AGREES
 
     def _has_durable_proof(self, winner: NodeId) -> bool:
         proofs = [report for node_id in self._members if (report := self.reports.get(node_id)) and report.was_durable and not report.is_doubtful]

@@ -215,11 +215,13 @@ class Transcript:
     async def do_report(self, names, options):
         """`report 1 t-0 log=EPOCH/END`, with `durable=yes`, `doubtful=yes` or `uncommitted=EPOCH/START,...`.
 
+        `epochs=EPOCH/START,...` also has committed epochs, which an earlier release leaves out.
         `committed=OFFSET` is the high watermark. An earlier release does not report it: that is -1.
         """
         broker, (name, _, index) = self.world.brokers[int(names[0])], names[1].rpartition("-")
         topic, (last_epoch, end_offset) = self.world.image.topics[name], map(int, options["log"].split("/"))
-        epochs = [tuple(map(int, entry.split("/"))) for entry in options.get("uncommitted", "").split(",") if entry]
+        listed = options.get("epochs") or options.get("uncommitted", "")
+        epochs = [tuple(map(int, entry.split("/"))) for entry in listed.split(",") if entry]
         first_uncommitted = min((start for _, start in epochs), default=end_offset)
         log = fields(
             topic_id=topic.topic_id,
@@ -229,7 +231,7 @@ class Transcript:
             end_offset=end_offset,
             was_durable="durable" in options,
             is_doubtful="doubtful" in options,
-            uncommitted_epochs=[fields(epoch=epoch, start_offset=start) for epoch, start in epochs],
+            last_epochs=[fields(epoch=epoch, start_offset=start) for epoch, start in epochs],
             high_watermark=int(options.get("committed", first_uncommitted)),
         )
         code, _ = await self.world.ask(32002, fields(broker_id=broker.node_id, broker_epoch=broker.epoch, logs=(log,)))

@@ -78,6 +78,7 @@ class Controller:
         self.brokers: dict[int, Broker] = {}
         self.requests: list[tuple[int, Mapping[str, Any]]] = []
         self.assignments: list[Mapping[str, Any]] = []  # Requests that tell the log directories of replicas.
+        self.reported_logs: list[Mapping[str, Any]] = []  # They have no leader.
         self.silent = False  # Does not respond to requests.
         self.hidden: set[int] = set()  # Brokers that do not get new images.
 
@@ -141,6 +142,7 @@ class Controller:
             self.assignments.append(fields)
             return Fields(error_code=ErrorCode.none)
         if api_key == ApiKey.RAFTLOG_REPORT_LOG_ENDS:
+            self.reported_logs += fields["logs"]
             return Fields(error_code=ErrorCode.none)
         assert api_key == ApiKey.ALTER_PARTITION
         self.requests.append((api_key, fields))

@@ -1,0 +1,30 @@
+"""What a broker tells the controller about its log of a partition without a leader."""
+
+from __future__ import annotations
+
+import asyncio
+import pathlib
+
+import pytest
+from replica_harness import T0, batch, one_broker
+
+from tests.waiting import until
+
+
+@pytest.mark.parametrize(("last_leader", "epochs"), [(2, [(0, 0), (1, 2)]), (1, [])])
+def test_a_log_that_was_out_of_sync_reports_its_committed_epochs(tmp_path: pathlib.Path, last_leader: int, epochs: list[tuple[int, int]]) -> None:
+    async def main() -> None:
+        async with one_broker(tmp_path) as (controller, broker):
+            controller.create_topic("t", (1,))
+            broker.manager.append(T0, batch("a", "b"), acks=1, timeout_ms=0)
+            controller.change(0, leader=1)
+            broker.manager.append(T0, batch("c"), acks=1, timeout_ms=0)
+            controller.change(0, leader=1)  # This epoch has no records.
+            controller.change(0, leader=-1, isr=(), replicas=(1, 2), last_known_elr=(last_leader,))
+
+            await until(lambda: controller.reported_logs)
+            (log,) = controller.reported_logs
+            assert log["high_watermark"] == log["end_offset"] == 3
+            assert [(each["epoch"], each["start_offset"]) for each in log["last_epochs"]] == epochs
+
+    asyncio.run(main())
