@@ -11,7 +11,7 @@ from raftlog.client.errors import ClientError, NotAuthorized, Unreachable
 from raftlog.ids import TopicPartition
 from raftlog.protocol.batches import Compression
 from raftlog.protocol.lost_schemas import loss_record
-from raftlog.protocol.repair_requests import ScrubAction
+from raftlog.protocol.repair_requests import ScrubAction, is_covered
 from raftlog.protocol.scrub_report import ScrubReport
 
 from .damage_results import REPAIRING, Damage, Loss, of_open_damage
@@ -99,21 +99,22 @@ def _skip_schema_ids(brokers: Brokers) -> ClientError | None:
 def _open_replicas(brokers: Brokers, loss: Loss) -> None:
     replicas = dict.fromkeys((found.broker, _name_of(found)) for found in loss.damage)
     for node_id, name in replicas:
-        # The request names no offsets, and a person may have taken long to agree.
-        if not all(_is_within(found, loss) for found in _damage_of(brokers, node_id, name)):
-            raise ClientError(f"broker {node_id} has found more damage in {name} meanwhile: try again")
+        shown = [_offsets_of(found) for found in loss.damage if _name_of(found) == name]
+        # A broker of an earlier release ignores the offsets in the request.
+        _refuse_unshown(_damage_of(brokers, node_id, name), shown)
         try:
-            send_scrub(brokers, node_id, ScrubAction.ACCEPT_LOSS, topic=name.topic, partition=name.partition)
+            send_scrub(brokers, node_id, ScrubAction.ACCEPT_LOSS, topic=name.topic, partition=name.partition, shown=shown)
         except Unreachable as error:
             raise ClientError(f"{error}; broker {node_id} may still be rewriting {name}: try again") from None
         if left := _damage_of(brokers, node_id, name):
+            _refuse_unshown(left, shown)
             raise ClientError(f"{name} is still damaged on broker {node_id}: {left[0].obstacle or left[0].reason}")
 
 
-def _is_within(found: Damage, loss: Loss) -> bool:
-    offsets = _offsets_of(found)
-    known = (_offsets_of(each) for each in loss.damage if _name_of(each) == _name_of(found))
-    return any(each.start <= offsets.start and offsets.stop <= each.stop for each in known)
+def _refuse_unshown(damage: Sequence[Damage], shown: Sequence[range]) -> None:
+    for found in damage:
+        if not is_covered(_offsets_of(found), shown):
+            raise ClientError(f"broker {found.broker} has found more damage in {_name_of(found)} meanwhile: try again")
 
 
 def _damage_of(brokers: Brokers, node_id: int, name: TopicPartition) -> list[Damage]:

@@ -7,6 +7,7 @@ advertise RaftlogHandOver.
 
 # Without `from __future__ import annotations`: the types of the fields are read.
 
+from collections.abc import Iterable
 from dataclasses import field
 from enum import IntEnum
 from typing import ClassVar, Final
@@ -70,6 +71,13 @@ class ScrubAction(IntEnum):
 
 
 @fields_only
+class ShownRange:
+    __flexible__: ClassVar[bool] = True
+    start_offset: int = field(metadata={"kafka_type": "int64"})
+    end_offset: int = field(metadata={"kafka_type": "int64"})  # Exclusive.
+
+
+@fields_only
 class ScrubRequest:
     """An operator's request to one broker. scrub_report.py has the progress and the result."""
 
@@ -77,6 +85,9 @@ class ScrubRequest:
     action: int = field(metadata={"kafka_type": "int8"})
     topic: str = field(metadata={"kafka_type": "string"})  # Empty: all topics, and the files of the node.
     partition_index: int = field(metadata={"kafka_type": "int32"})  # -1: all partitions.
+    # ACCEPT_LOSS applies only to these offsets. Earlier releases neither send nor read them, and
+    # give up all that is damaged when the request arrives.
+    shown_ranges: tuple[ShownRange, ...] = field(metadata={"tag": 0}, default=())
 
 
 @fields_only
@@ -85,3 +96,8 @@ class ScrubResponse:
     error_code: int = field(metadata={"kafka_type": "error_code"})
     # The scrub that was started is over when the report's `finished_number` has reached this.
     number: int = field(metadata={"kafka_type": "int64"})
+
+
+def is_covered(offsets: range, shown: Iterable[range]) -> bool:
+    """True if one of the ranges that the operator has seen contains all these offsets."""
+    return any(each.start <= offsets.start and offsets.stop <= each.stop for each in shown)

@@ -74,12 +74,14 @@ class ScrubReport(msgspec.Struct, frozen=True, kw_only=True):
     def format(self) -> str:
         """Return the JSON. If it is too long, old repairs are left out first, and then open damage."""
         report = self
+        listed_count = len(self.damage)
         while len(text := msgspec.json.encode(report)) > BYTES_MAX:
             if any(disk.repairs for disk in report.disks):
                 disks = tuple(_with_fewer_repairs(disk) for disk in report.disks)
                 report = msgspec.structs.replace(report, disks=disks)
             elif report.damage:
-                report = msgspec.structs.replace(report, damage=report.damage[: len(report.damage) // 2])
+                listed_count //= 2
+                report = msgspec.structs.replace(report, damage=_shortened(self.damage, listed_count))
             else:
                 report = msgspec.structs.replace(report, disks=report.disks[:-1])
         return text.decode()
@@ -95,3 +97,19 @@ class ScrubReport(msgspec.Struct, frozen=True, kw_only=True):
 
 def _with_fewer_repairs(disk: DiskScrub) -> DiskScrub:
     return msgspec.structs.replace(disk, repairs=disk.repairs[(len(disk.repairs) + 1) // 2 :])
+
+
+def _shortened(damage: tuple[OpenDamage, ...], count: int) -> tuple[OpenDamage, ...]:
+    """Return the first `count` ranges. The last one also spans the others of its partition.
+
+    Only listed offsets can be given up, and only all of a partition at once.
+    """
+    if not count:
+        return ()
+    last = damage[count - 1]
+    others = [found for found in damage[count:] if (found.topic, found.partition) == (last.topic, last.partition)]
+    if others:
+        end_offset = max(found.end_offset for found in (last, *others))
+        reason = f"{len(others) + 1} damaged ranges lie among these offsets"
+        last = msgspec.structs.replace(last, end_offset=end_offset, reason=reason)
+    return (*damage[: count - 1], last)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
 from raftlog.client.brokers import Brokers
@@ -49,12 +50,13 @@ def scrub_reports(brokers: Brokers) -> dict[int, ScrubReport]:
     return {node_id: report for node_id, report in reports.items() if report is not None}
 
 
-def send_scrub(brokers: Brokers, node_id: int, action: ScrubAction, *, topic: str = "", partition: int = -1) -> int:
+def send_scrub(brokers: Brokers, node_id: int, action: ScrubAction, *, topic: str = "", partition: int = -1, shown: Sequence[range] = ()) -> int:
     """Send RaftlogScrub, and return the number of the scrub. Raises ClientError.
 
     Get the broker's report first: a broker without one closes the connection at this request.
     """
-    request = {"action": int(action), "topic": topic, "partition_index": partition}
+    ranges = [{"start_offset": offsets.start, "end_offset": offsets.stop} for offsets in shown]
+    request = {"action": int(action), "topic": topic, "partition_index": partition, "shown_ranges": ranges}
     response = brokers.client(node_id).request_unadvertised(ApiKey.RAFTLOG_SCRUB, VERSION, request)
     check(response.error_code)
     return int(response.number)

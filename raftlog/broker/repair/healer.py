@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
@@ -25,6 +26,7 @@ from raftlog.broker.replication.replica_reads import ReplicaReads
 from raftlog.environment import Environment
 from raftlog.errors import CorruptMessage, KafkaStorageError, StorageError
 from raftlog.ids import NO_NODE, TopicPartition
+from raftlog.protocol.repair_requests import is_covered
 from raftlog.storage.cleaner import LogCleaner
 from raftlog.storage.manager import LogManager
 from raftlog.storage.repairs import RepairPostponed, SegmentRepairs
@@ -78,10 +80,10 @@ class Healer:
         self._background = BackgroundTasks()
         self._is_closed = False
 
-    def wake(self, name: TopicPartition, *, accepts_loss: bool = False) -> None:
+    def wake(self, name: TopicPartition, *, accepted: Sequence[range] = ()) -> None:
         """Make an attempt now, if this replica has damage.
 
-        `accepts_loss` applies to the offsets that are closed now, and to none that are found later.
+        The `accepted` offsets may be given up if they are closed now, but not if they are found later.
         """
         partition = self._hosted.by_name.get(name)
         if partition is None or not partition.log.damage or self._is_closed:
@@ -90,8 +92,9 @@ class Healer:
         if healing is None:
             healing = self.healings[partition] = Healing()
             self._background.spawn(self._heal(partition, healing))
-        if accepts_loss:
-            healing.accepted = tuple(found.offsets for found in partition.log.damage.ranges)
+        if accepted:
+            closed = (found.offsets for found in partition.log.damage.ranges)
+            healing.accepted = tuple(offsets for offsets in closed if is_covered(offsets, accepted))
         healing.attempted.clear()
         healing.due.set()
 

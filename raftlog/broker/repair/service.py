@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Final
 
 from raftlog.background import BackgroundTasks
@@ -15,9 +15,11 @@ from raftlog.broker.replication.replicas import ReplicaManager
 from raftlog.config.node import Settings
 from raftlog.environment import Environment
 from raftlog.protocol.scrub_report import OpenDamage, ScrubProgress, ScrubReport
+from raftlog.storage.damage.ranges import OFFSET_MAX
 from raftlog.storage.manager import LogManager
 
 UNREPAIRED_FILES_MAX: Final = 10  # In a report.
+ALL_OFFSETS: Final = (range(OFFSET_MAX),)
 
 
 class RepairService:
@@ -64,11 +66,11 @@ class RepairService:
         self._background.spawn(self.history.save())
         self.scrubber.start()
 
-    async def accept_loss(self, selection: Selection) -> None:
-        """Look for a copy once more, and let readers pass the offsets that are still missing."""
+    async def accept_loss(self, selection: Selection, shown: Sequence[range] = ALL_OFFSETS) -> None:
+        """Look for a copy once more, and let readers pass the `shown` offsets that are still missing."""
         names = [partition.name for partition in self.healer.healings if selection.has(partition.name)]
         for name in names:
-            self.healer.wake(name, accepts_loss=True)
+            self.healer.wake(name, accepted=shown)
         await self.healer.settled(names)
 
     def report(self) -> ScrubReport:

@@ -9,7 +9,7 @@ import msgspec
 
 from raftlog.broker.repair import own_copy
 from raftlog.broker.repair.scrubber import Selection
-from raftlog.broker.repair.service import RepairService
+from raftlog.broker.repair.service import ALL_OFFSETS, RepairService
 from raftlog.broker.replication.replica_reads import ReplicaRead
 from raftlog.broker.replication.replicas import ReplicaManager
 from raftlog.core.controller.hand_over import decide_hand_over
@@ -66,5 +66,6 @@ class RepairHandlers:
             return {"error_code": ErrorCode.none, "number": self._repairs.scrubber.request(selection)}
         if request.action != ScrubAction.ACCEPT_LOSS or not selection.topic:
             raise InvalidRequest("the action is unknown, or names no topic")
-        await self._repairs.accept_loss(selection)
+        shown = [range(each.start_offset, each.end_offset) for each in request.shown_ranges]
+        await self._repairs.accept_loss(selection, shown or ALL_OFFSETS)
         return {"error_code": ErrorCode.none, "number": 0}

@@ -14,6 +14,7 @@ from starlette.testclient import TestClient
 
 from raftlog import Admin, ClientError, NotFound, Record
 from raftlog.admin import losses, scrubbing
+from raftlog.admin.queries.scrubs import send_scrub
 from raftlog.broker.repair import healer
 from raftlog.broker.repair.scrubber import Scrubber
 from raftlog.client.brokers import Brokers
@@ -22,6 +23,7 @@ from raftlog.console.server import make_app
 from raftlog.ids import TopicPartition
 from raftlog.protocol import scrub_report
 from raftlog.protocol.lost_schemas import SKIPPED_IDS
+from raftlog.protocol.repair_requests import ScrubAction
 from raftlog.registry.records import SCHEMA, Key, StoredSchema, encode_key, encode_value
 from raftlog.registry.state import State
 from raftlog.server.metrics.families import families
@@ -207,13 +209,36 @@ def test_offsets_that_were_not_shown_are_not_given_up(site: Site) -> None:
     site.fill(replicas=(1,))
     site.damage(1, 1)
     site.admin.scrub("orders")
-    with Brokers(Session(site.cluster.bootstrap_servers)) as brokers:
-        shown = losses.find_loss(brokers, [TopicPartition("orders", 0)])
+
+    def send_after_more_damage(*arguments: Any, **options: Any) -> int:
         site.damage(1, 7)
         site.admin.scrub("orders")
-        with pytest.raises(ClientError, match="more damage in orders-0 meanwhile"):
+        return send_scrub(*arguments, **options)
+
+    with Brokers(Session(site.cluster.bootstrap_servers)) as brokers:
+        shown = losses.find_loss(brokers, [TopicPartition("orders", 0)])
+        with mock.patch.object(losses, "send_scrub", send_after_more_damage), pytest.raises(ClientError, match="more damage in orders-0 meanwhile"):
+            losses.accept(brokers, shown, force=True)
+        # A broker of an earlier release ignores the offsets, so it must get no request now.
+        with mock.patch.object(losses, "send_scrub", side_effect=AssertionError), pytest.raises(ClientError, match="more damage"):
             losses.accept(brokers, shown, force=True)
     assert [found.start_offset for found in site.admin.accept_loss("orders", dry_run=True).damage] == [1, 7]
+
+    with Brokers(Session(site.cluster.bootstrap_servers)) as brokers:
+        send_scrub(brokers, 1, ScrubAction.ACCEPT_LOSS, topic="orders", partition=0)  # As an earlier release does.
+    assert len(site.offsets()) == RECORD_COUNT - 2
+
+
+def test_damage_that_does_not_fit_into_the_report_is_shown_as_one_range(site: Site) -> None:
+    site.fill(replicas=(1,))
+    for offset in (1, 4, 7, 10):
+        site.damage(1, offset)
+    site.admin.scrub("orders")
+    size_bytes = len(site.cluster.run(site.cluster.node(1).broker.repairs.report).format())
+    with mock.patch.object(scrub_report, "BYTES_MAX", size_bytes - 100):
+        loss = site.admin.accept_loss("orders", force=True)
+    assert [(found.start_offset, found.end_offset) for found in loss.damage] == [(1, 2), (4, 11)]
+    assert site.offsets() == [0, 2, 3, 5, 6, 8, 9, 11]
 
 
 def test_a_compacted_log_without_a_whole_copy_is_kept_and_explained(site: Site) -> None:
