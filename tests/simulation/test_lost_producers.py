@@ -132,3 +132,25 @@ async def test_an_archived_transaction_stays_aborted(scene: Scene) -> None:
         assert found.error_code == ErrorCode.kafka_storage_error
     await until_restored(scene)
     assert await scene.read() == scene.written
+
+
+@on_stage()
+async def test_a_transaction_stays_aborted_if_its_producer_is_forgotten(scene: Scene) -> None:
+    await scene.create(local_retention_bytes=2 * BATCH_BYTES, remote_copy_lag_ms=-1, remote_copy_lag_bytes=-1)
+    await write_transaction(scene, PRODUCER_ID, b"aborted")
+    await scene.write(10)
+    await end_transaction(scene, PRODUCER_ID, committed=False)
+    await scene.write(1)
+    await scene.until(lambda: scene.log().log_start_offset == 10)
+
+    intact = {key: scene.store.objects[key] for key in (max(scene.keys(".log")), max(scene.keys(".indexes")))}
+    for key, content in intact.items():
+        scene.store.objects[key] = b"?" + content[1:-1] + b"?"
+    with mock.patch.object(lost_producers, "PATIENCE_MS", 5000):
+        await restart_without_snapshots(scene)
+        await until_restored(scene)
+
+    scene.store.objects.update(intact)
+    await scene.cluster.stop(1)
+    await scene.start(1)
+    assert await scene.read() == scene.written

@@ -75,7 +75,9 @@ class LostProducers:
                 partition.wake_everybody()
 
     async def _producers_at(self, tier: Tier, end_offset: Offset) -> ProducerStates:
-        producers, parts = await self._last_snapshot(tier, end_offset)
+        found, parts = await self._last_snapshot(tier, end_offset)
+        is_complete = found is not None
+        producers = ProducerStates() if found is None else found
         for part in parts:
             try:
                 await self._replay(tier, part, producers)
@@ -83,10 +85,18 @@ class LostProducers:
                 await self._give_up_or_raise(tier, error)
                 # The part may have the marker of a transaction, which would then stay open for ever.
                 producers = ProducerStates()
+                is_complete = False
+        if not is_complete:
+            # Otherwise the replay would remove these transactions from the local indexes, and
+            # consumers would take their archived records for committed.
+            producers.reopen(tier.partition.log.segments.aborted_between(end_offset, end_offset))
         return producers
 
-    async def _last_snapshot(self, tier: Tier, end_offset: Offset) -> tuple[ProducerStates, list[Part]]:
-        """Return the last usable snapshot up to an offset, and the parts between the two."""
+    async def _last_snapshot(self, tier: Tier, end_offset: Offset) -> tuple[ProducerStates | None, list[Part]]:
+        """Return the last usable snapshot up to an offset, and the parts between the two.
+
+        The snapshot is None if the archive lacks the records before these parts.
+        """
         log = tier.partition.log
         parts: list[Part] = []
         while end_offset > log.earliest_offset:
@@ -94,7 +104,7 @@ class LostProducers:
             found = remote.part_at(end_offset - 1, log.epochs, end_offset=end_offset)
             if found is None:
                 _warn(tier, f"the archive has no segment with offset {end_offset - 1}")
-                break
+                return None, parts
             if found.segment.end_offset == end_offset:
                 source = Source.of(tier.name, found.segment)
                 try:

@@ -306,6 +306,12 @@ class ProducerStates:
             state.batches.insert(-1, batch)
             del state.batches[:-BATCHES_KEPT]
 
+    def reopen(self, aborted: Iterable[AbortedTransaction]) -> None:
+        """Begin transactions whose first batches can't be read, before their markers are replayed."""
+        for each in aborted:
+            self._states.setdefault(each.producer_id, ProducerState()).transaction_start = each.first_offset
+        self.transactions = OpenTransactions(_starts(self._states))
+
     def keep_last_batches(self) -> None:
         """Undo `recall`."""
         for state in self._states.values():
