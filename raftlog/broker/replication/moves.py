@@ -54,6 +54,7 @@ class _Move:
 
     name: TopicPartition
     target: LogDirectory
+    purge_count: int = 0  # The log had it when the copy began. A log is opened with 0.
 
 
 class DirectoryMoves(OccasionalWork):
@@ -217,6 +218,7 @@ class DirectoryMoves(OccasionalWork):
                 ):
                     await self._begin_after_tiered(log, copy)
                     continue
+                _forget_replaced(move, log, copy)
                 _align(log, copy)
             except FilesHeld:
                 await self._clock.sleep_ms(HELD_PAUSE_MS)
@@ -298,6 +300,17 @@ class DirectoryMoves(OccasionalWork):
 
 class _Ended(Exception):
     """A move can't go on."""
+
+
+def _forget_replaced(move: _Move, log: Log, copy: Log) -> None:
+    """Empty the copy if a repair has replaced the log with another replica's. Raises FilesHeld.
+
+    Replicas compact differently, so a mix of the two could bring back a deleted key.
+    """
+    if move.purge_count != log.purge_count and copy.log_start_offset < copy.log_end_offset:
+        copy.require_free()
+        copy.truncate_fully_and_start_at(log.log_start_offset)
+    move.purge_count = log.purge_count
 
 
 def _align(log: Log, copy: Log) -> None:

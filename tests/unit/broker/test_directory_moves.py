@@ -17,11 +17,13 @@ from raftlog.broker.replication.moves import DirectoryMoves
 from raftlog.core.metadata.records import RemoveTopicRecord
 from raftlog.errors import ApiError, ErrorCode, StorageError
 from raftlog.ids import TopicPartition
-from raftlog.protocol.batches import Record, decode_records, encode_batch
+from raftlog.protocol.batches import Record, decode_records, encode_batch, parse_header
 from raftlog.protocol.messages import Fields
 from raftlog.server.apis.log_admin import LogAdminHandlers
+from raftlog.storage.damage.salvage import Salvaged
 from raftlog.storage.directory import LogDirectory
 from raftlog.storage.files import OsFiles
+from raftlog.storage.repairs import Replacement, SegmentRepairs
 from tests.waiting import until
 
 
@@ -261,6 +263,35 @@ def test_a_throttled_move_is_taken_back_and_asked_for_again(tmp_path: pathlib.Pa
             assert broker.logs.directory_of(T0) is (target if repeats else source)
             assert not broker.logs.offline and not target.futures and not broker.log().is_copied
             assert [len(value) for value in await values(broker)] == [900_000] * 3
+
+    asyncio.run(main())
+
+
+def test_a_move_begins_again_if_a_repair_replaces_the_log(tmp_path: pathlib.Path) -> None:
+    slow = dirs_in(tmp_path, **{"replica.alter.log.dirs.io.max.bytes.per.second": "1"})
+    other = encode_batch([Record(0, 1, None, b"other")], leader_epoch=0)
+
+    async def copies(offsets: range):
+        yield Salvaged(parse_header(other), other)
+
+    async def main() -> None:
+        async with one_broker(tmp_path, slow) as (controller, broker):
+            controller.create_topic("t", (1,))
+            for _ in range(3):
+                broker.manager.append(T0, batch("x" * 900_000), acks=1, timeout_ms=0)
+            log, target = broker.log(), other_than(broker)
+            await alter(broker, target.path)
+            await until(lambda: getattr(target.futures.get(T0), "log_end_offset", 0) == 1)
+
+            # These are the steps of a repair that copies a compacted log from another replica.
+            repairs = SegmentRepairs(log, broker.environment.files, broker.environment.clock)
+            await repairs.replace(log.segments.holding(0), Replacement(copies=copies, is_copied_whole=True))
+            log.purge_count += 1
+
+            fast = {"replica_alter_log_dirs_io_max_bytes_per_second": 2**40}
+            broker.manager.reconfigure(dataclasses.replace(broker.settings, **fast))
+            await until(lambda: broker.logs.directory_of(T0) is target)
+            assert await values(broker) == ["other", "x" * 900_000, "x" * 900_000]
 
     asyncio.run(main())
 
