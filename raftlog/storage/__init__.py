@@ -31,6 +31,7 @@ consumer_reads.py       reads for consumers, which need a record to move on
 lending.py, file_ranges.py  large reads that are sent without a copy, and what that means for truncations
 log_identity.py         which topic a log belongs to, if its files disagree
 loading.py              opens a log, and repairs it after a crash
+recovered_epochs.py     the leader epochs of the batches that it reads again
 interrupted_renames.py  which segment a file belongs to, after a crash between two renames
 flushing.py             what of a log is on disk
 flush_marks.py          how much of its active segment a start after a crash need not check

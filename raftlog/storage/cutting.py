@@ -123,14 +123,23 @@ class LogCuts(LogChecks):
         """Replay the batches of a segment that are within `offsets`. Return what is wrong with them, or None."""
         now_ms = self._clock.expiry_ms()
         scan = Scan(await run_cold(segment, segment.start_for(offsets.start)), segment.size_bytes, crc=True)
+        end_offset = offsets.start
         while not is_changed() and (wanted := scan.wanted()) is not None:
             for _, header, batch in scan.feed(await read_warm(segment.file, *wanted)):
                 if header.end_offset > offsets.stop:
                     return None
+                end_offset = header.end_offset
                 if header.producer_id >= 0 and header.base_offset >= offsets.start:
                     producers.update(header, base_offset=header.base_offset, now_ms=now_ms, marker=end_marker(header, batch))
             await asyncio.sleep(0)
-        return scan.problem
+        if scan.problem is not None or is_changed():
+            return scan.problem
+        return self._end_problem(segment, end_offset)
+
+    def _end_problem(self, segment: Segment, end_offset: Offset) -> str | None:
+        if segment is self.segments.active:
+            return None
+        return segment.end_problem(end_offset=end_offset, next_offset=self.offsets_of(segment).stop)
 
     def truncate_to(self, offset: Offset) -> None:
         """Cut all batches that reach `offset` or beyond; the end is at or below `offset` afterwards. Raises KafkaStorageError.
@@ -187,12 +196,16 @@ class LogCuts(LogChecks):
         for segment, segment_end in self.segments.with_ends(self.log_end_offset):
             if segment_end <= start_offset:
                 continue
+            end_offset = max(segment.base_offset, start_offset)
             try:
                 for header, batch in segment.batches_from(start_offset):
+                    end_offset = header.end_offset
                     if header.producer_id >= 0 and header.base_offset >= start_offset:
                         producers.update(header, base_offset=header.base_offset, now_ms=now_ms, marker=end_marker(header, batch))
             except (StorageError, CorruptMessage) as error:
                 self.suspect(segment.base_offset, str(error))
+            if problem := self._end_problem(segment, end_offset):
+                self.suspect(segment.base_offset, problem)
         if any(found.end_offset > start_offset for found in self.damage.ranges):
             self.damage.replay_from(start_offset)  # The repair reads them again.
             self.on_damage(self.topic_partition)

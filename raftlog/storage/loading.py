@@ -36,6 +36,7 @@ from raftlog.storage.handles import PartitionDirectory
 from raftlog.storage.interrupted_renames import has_swap_begun, undo_partial_deletions
 from raftlog.storage.markers import end_marker
 from raftlog.storage.producer_snapshots import SNAPSHOT_SUFFIX, ProducerSnapshots
+from raftlog.storage.recovered_epochs import RecoveredEpochs
 from raftlog.storage.scanning import Found, Scan
 from raftlog.storage.segment import Segment
 from raftlog.storage.segment_files import (
@@ -75,6 +76,7 @@ class Loaded(Struct):
     earliest_offset: Offset = 0  # Below `log_start_offset` if the log may be tiered. See tiered.py.
     damage: LogDamage = msgspec_field(default_factory=LogDamage)
     are_epochs_rebuilt: bool = False
+    unconfirmed_epoch_starts: set[Offset] = msgspec_field(default_factory=set)
 
 
 class _Gap(NamedTuple):
@@ -483,6 +485,15 @@ class Loader:
                 yield [item for item in found if item[1].base_offset >= start_offset]
             if scan.problem is not None:
                 self._suspect(place, intact_offset, scan.problem)
+            elif place + 1 < len(self.segments) and self.segments[place + 1].base_offset <= end_offset:
+                self._suspect_early_end(place, intact_offset)
+
+    def _suspect_early_end(self, place: int, end_offset: Offset) -> None:
+        """Suspect a closed segment if its batches end at `end_offset` without a reason."""
+        next_offset = self.segments[place + 1].base_offset
+        problem = self.segments[place].end_problem(end_offset=end_offset, next_offset=next_offset)
+        if problem is not None:
+            self._suspect(place, end_offset, problem)
 
     def _suspect(self, place: int, offset: Offset, problem: str) -> None:
         """Leave a segment from `offset` on to the repair, which also reads its producers again."""
@@ -509,7 +520,13 @@ class Loader:
         `marked` is the last batch of the first of them that is trusted.
         """
         end_offset = self.segments[first].base_offset
-        self.epochs.truncate_from_end(end_offset if marked is None else marked.end_offset)
+        epochs = RecoveredEpochs(
+            self.epochs,
+            stored=self.stored_epochs,
+            start_offset=end_offset if marked is None else marked.end_offset,
+            recovery_point=self.recovery_point,
+            torn_offset=self._torn_offset,
+        )
         for place in range(first, len(self.segments)):
             segment = self.segments[place]
             # A gap means that the crash has lost a segment. Only Kafka's compaction leaves gaps, and below the recovery point.
@@ -517,12 +534,14 @@ class Loader:
             if segment.base_offset < end_offset or is_after_loss:
                 self._cut(place, f"{segment.path()} does not begin where the segment before it ends", offset=end_offset)
                 break
+            if place > first:
+                self._suspect_early_end(place - 1, end_offset)
             behind = marked if place == first else None
             if behind is None and (aborted := file_name(segment.base_offset, ABORTED_INDEX_SUFFIX)) in names:
                 self.directory.remove(aborted)
             self.recovered_offset = segment.base_offset if behind is None else behind.end_offset
             self.last_gap = None
-            problem = await segment.recover(partial(self._recovered, segment), behind=behind)
+            problem = await segment.recover(partial(self._recovered, segment, epochs), behind=behind)
             if segment.layout is not None and segment.layout.size_bytes != segment.size_bytes:
                 segment.layout = None  # It is from before a truncation, and the crash has lost the newer one.
             last_offset = segment.last_offset
@@ -543,6 +562,7 @@ class Loader:
                     await segment.sync_all()  # An index was missing. The next flush begins at the recovery point.
                 else:
                     segment.write_indexes()
+        epochs.finish(end_offset)
         self.recovery_point = min(self.recovery_point, end_offset)
         return end_offset
 
@@ -594,13 +614,12 @@ class Loader:
             if problem is not None:
                 await self._mend_and_begin_again(place, problem)
 
-    def _recovered(self, segment: Segment, found: list[Found]) -> None:
+    def _recovered(self, segment: Segment, epochs: RecoveredEpochs, found: list[Found]) -> None:
         for position, header, _ in found:
             has_gap = header.base_offset > self.recovered_offset
             self.last_gap = _Gap(self.recovered_offset, position) if has_gap else None
             self.recovered_offset = header.end_offset
-            if header.leader_epoch != self.epochs.latest_epoch and header.leader_epoch >= 0:
-                self.epochs.assign(header.leader_epoch, header.base_offset)
+            epochs.add(header)
         self._add_producers(found, recovered=segment)
 
     def _cut(self, place: int, problem: str, *, offset: Offset | None = None) -> None:
@@ -641,7 +660,14 @@ class Loader:
             earliest_offset=self.log_start_offset,
             damage=self.damage,
             are_epochs_rebuilt=self.are_epochs_rebuilt,
+            unconfirmed_epoch_starts=self._unconfirmed_epoch_starts(),
         )
+
+    def _unconfirmed_epoch_starts(self) -> set[Offset]:
+        """Return the offsets at which only the batches say that one epoch follows another."""
+        stored = set(self.stored_epochs.entries())
+        later = self.epochs.entries()[1:]
+        return {start_offset for epoch, start_offset in later if (epoch, start_offset) not in stored}
 
 
 async def sync_recovered(active: Segment, directory: PartitionDirectory) -> None:

@@ -181,6 +181,7 @@ class Log(LogAppends, LogRebuilds, TieredLog):
         self.epochs.clear()
         for epoch, start_offset in former.epochs.entries():
             self.epochs.assign(epoch, start_offset)
+        self.unconfirmed_epoch_starts = former.unconfirmed_epoch_starts
         self.producers = former.producers
         self.purge_count = former.purge_count
         self.compaction_limit = former.compaction_limit

@@ -41,6 +41,8 @@ class LogState:
         self.earliest_offset: Offset = loaded.earliest_offset  # The records from here to `log_start_offset` are only in the archive.
         self.log_end_offset: Offset = loaded.log_end_offset  # Exclusive.
         self.epochs: EpochCache = loaded.epochs
+        # After a crash, other replicas confirm these. See broker/repair/epoch_starts.py.
+        self.unconfirmed_epoch_starts: set[Offset] = loaded.unconfirmed_epoch_starts
         self.producers: ProducerStates = loaded.producers
         self.damage: LogDamage = loaded.damage
         self.compacted_offset: Offset = 0  # At the start, the cleaner's checkpoint had this offset.

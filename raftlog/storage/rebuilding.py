@@ -8,8 +8,8 @@ from raftlog.core.log.placeholders import is_missing
 from raftlog.core.log.producers import ProducerStates
 from raftlog.environment import Buffer
 from raftlog.errors import CorruptMessage, StorageError, UnsupportedForMessageFormat
-from raftlog.ids import NO_UUID, Offset
-from raftlog.protocol.batches import iterate_batches, verify
+from raftlog.ids import NO_UUID, LeaderEpoch, Offset
+from raftlog.protocol.batches import BatchHeader, iterate_batches, verify
 from raftlog.slices import in_slices, others_run
 from raftlog.storage import checkpoints
 from raftlog.storage.checkpoints import RebuiltFile
@@ -89,6 +89,25 @@ class LogRebuilds(LogReads):
             self.epochs.assign(epoch, start_offset)
         self.epochs.truncate_from_start(self.earliest_offset)
         return self.epochs.entries() != before
+
+    def correct_epoch(self, header: BatchHeader, epoch: LeaderEpoch) -> None:
+        """Note the true epoch of one batch, and leave the batch itself to the repair.
+
+        Nothing changes if the epoch does not fit between those of its neighbours.
+        """
+        epoch_before = self.epochs.epoch_at(header.base_offset - 1)
+        epoch_after = self.epochs.epoch_at(header.end_offset)
+        if not max(epoch_before, 0) <= epoch <= epoch_after:
+            return
+        later = [(each, start) for each, start in self.epochs.entries() if start > header.end_offset]
+        self.epochs.truncate_from_end(header.base_offset)
+        self.epochs.assign(epoch, header.base_offset)
+        self.epochs.assign(epoch_after, header.end_offset)
+        for later_epoch, start_offset in later:
+            self.epochs.assign(later_epoch, start_offset)
+        self.epochs.truncate_from_start(self.earliest_offset)
+        reason = f"the batch at offset {header.base_offset} has leader epoch {epoch} on the other replicas"
+        self.suspect(header.base_offset, reason, is_confirmed=True)
 
     # --- the files of the log ---
 

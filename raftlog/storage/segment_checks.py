@@ -54,6 +54,19 @@ class CheckedSegment(SegmentFiles):
             back_bytes = max(2 * back_bytes, SEARCH_BYTES)  # All entries may be wrong.
         return position
 
+    def end_problem(self, *, end_offset: Offset, next_offset: Offset) -> str | None:
+        """Return why batches may be lost between the last one and the next segment, or None.
+
+        A file that was cut between two batches looks intact. Whatever reads producers from it must
+        notice the gap, because a lost batch may have ended a transaction.
+        """
+        if end_offset >= next_offset or self.ends_early:
+            return None
+        layout = self.layout
+        if layout is not None and (layout.size_bytes, layout.end_offset) == (self.size_bytes, next_offset):
+            return None
+        return f"offsets {end_offset} to {next_offset - 1} are missing"
+
     def offset_behind(self, offset: Offset, size_bytes: int) -> Offset | None:
         """Return an offset behind the `size_bytes` of batches that begin with `offset`, or None if that is not known.
 

@@ -5,6 +5,7 @@ While one intact copy of a record exists, readers get it, and every replica ends
 
 service.py          puts the parts together, and reports to the tools. Start here
 scrubber.py         reads all files regularly, or on request
+epoch_starts.py     after a crash, compares the newest leader epochs with the other replicas
 healer.py           repairs each damaged log, and tries again until it is whole
 log_repair.py       the steps of one attempt
 hand_over.py        lets an intact replica lead meanwhile

@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from raftlog.background import lasting
+from raftlog.broker.repair.epoch_starts import EpochStarts
 from raftlog.broker.repair.healer import Healer
 from raftlog.broker.repair.history import ScrubHistory, ScrubPosition
 from raftlog.broker.replication.hosted import HostedPartitions
@@ -65,6 +66,7 @@ class Scrubber:
         logs: LogManager,
         hosted: HostedPartitions,
         healer: Healer,
+        epoch_starts: EpochStarts,
         history: ScrubHistory,
     ) -> None:
         self.checked_bytes = 0  # Of the running scrub, or the last one.
@@ -80,6 +82,7 @@ class Scrubber:
         self._logs = logs
         self._hosted = hosted
         self._healer = healer
+        self._epoch_starts = epoch_starts
         self._history = history
         self._requests: deque[Selection] = deque()
         self._requested = asyncio.Event()
@@ -219,6 +222,7 @@ class Scrubber:
             self._note_rebuilt(directory, rebuilt, name)
             if rebuilt or log.flusher.are_epochs_unknown:
                 await log.flush()
+        await self._epoch_starts.confirm(partition)
         self._healer.wake(name)
 
     async def _scrub_segment(self, directory: LogDirectory, log: Log, segment: Segment) -> bool:

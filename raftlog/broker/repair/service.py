@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from raftlog.background import BackgroundTasks
+from raftlog.background import BackgroundTasks, OccasionalWork
 from raftlog.broker.cluster.controller_channel import ControllerRequests
+from raftlog.broker.repair.epoch_starts import EpochStarts
 from raftlog.broker.repair.healer import Healer
 from raftlog.broker.repair.history import ScrubHistory
 from raftlog.broker.repair.scrubber import Scrubber, Selection
@@ -48,7 +49,17 @@ class RepairService:
             controller=controller,
             history=self.history,
         )
-        self.scrubber = Scrubber(environment, settings, logs=logs, hosted=self._hosted, healer=self.healer, history=self.history)
+        self._epoch_starts = EpochStarts(self._hosted, replicas.replica_reads)
+        self._confirming = OccasionalWork(self._epoch_starts.confirm_all, "confirming leader epochs")
+        self.scrubber = Scrubber(
+            environment,
+            settings,
+            logs=logs,
+            hosted=self._hosted,
+            healer=self.healer,
+            epoch_starts=self._epoch_starts,
+            history=self.history,
+        )
 
     def start(self) -> None:
         """Report what the start has rebuilt, and repair what it has found."""
@@ -64,6 +75,7 @@ class RepairService:
                 if log.damage:
                     self.healer.wake(name)
         self._background.spawn(self.history.save())
+        self._confirming.wake()
         self.scrubber.start()
 
     async def accept_loss(self, selection: Selection, shown: Sequence[range] = ALL_OFFSETS) -> None:
@@ -111,11 +123,13 @@ class RepairService:
     def abandon(self) -> None:
         """Stop like a crash."""
         self.scrubber.abandon()
+        self._confirming.abandon()
         self.healer.abandon()
         self._background.cancel()
 
     async def close(self) -> None:
         await self.scrubber.close()
+        await self._confirming.close()
         await self.healer.close()
         await self._background.wait()
         await self.history.save()

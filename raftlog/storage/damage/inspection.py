@@ -174,15 +174,16 @@ class _Walk:
     def _check_epoch(self, header: BatchHeader) -> None:
         """Compare a batch's leader epoch with the log's list of epochs.
 
-        A single batch that differs is damaged. Two in a row with the same epoch prove that the list
-        is wrong. So a batch that differs is judged only with the next one.
+        A single batch that differs is damaged. Two in a row that differ and have the same epoch
+        prove that the list is wrong. So a batch that differs is judged only with the next one.
         """
         previous = self._unexplained
         self._unexplained = None
         if self.result.are_epochs_wrong:
             return
         if previous is not None:
-            if header.leader_epoch != previous.leader_epoch:
+            is_same = header.leader_epoch == previous.leader_epoch
+            if not is_same or has_known_epoch(header, self._expected.epochs):
                 raise _wrong_epoch(previous)
             self.result.are_epochs_wrong = True
         elif has_known_epoch(header, self._expected.epochs):
@@ -210,7 +211,7 @@ class _Walk:
             self.result.is_layout_wrong = True
             raise CorruptMessage("the offsets of the batches differ from their checksum")
         if self._indexes is not None:
-            self._indexes.finish(size_bytes=self.position)
+            self._indexes.finish(size_bytes=self.position, end_offset=self.next_offset)
 
     def _may_end_early(self) -> bool:
         """True if the gap before the next segment is no damage. Only Apache Kafka leaves such gaps."""
@@ -285,8 +286,11 @@ class _IndexCheck:
         is_right = entry is not None and entry.producer_id == header.producer_id and entry.first_offset <= first_offset
         self._result.is_aborted_wrong |= not is_right
 
-    def finish(self, *, size_bytes: int) -> None:
+    def finish(self, *, size_bytes: int, end_offset: Offset) -> None:
         self._result.are_indexes_wrong |= self.has_entries_left
+        offsets = self._indexes.offsets
+        # No later entry limits the offset of the last one.
+        self._result.are_indexes_wrong |= len(offsets) > 0 and offsets.offset_before(1) >= end_offset
         if self._indexes.are_complete:
             self._note_unindexed()
             has_junk = self._indexes.offsets.is_file_longer or self._indexes.times.is_file_longer

@@ -120,6 +120,13 @@ def test_a_search_by_time_skips_no_records(name: str, is_rolled: bool, caplog: p
     assert run(offset_of_max_timestamp(log)) == (T0 + last, last, 0)
 
 
+def test_an_inspection_finds_a_last_entry_behind_the_segment() -> None:
+    flip_last = entries(lambda offset, position: (offset + 2**31 * (offset == COUNT - 1), position))
+    for damage, is_wrong in ((flip_last, True), (OFFSETS["Kafka's follower"], False)):
+        log = damaged(".index", damage)
+        assert run(log.inspect(log.segments.holding(0))).are_indexes_wrong == is_wrong
+
+
 def test_a_long_search_is_left_to_a_cold_read() -> None:
     files, one = MemoryFiles(), batch(b"x" * 20_000)
     log = new_log(files)

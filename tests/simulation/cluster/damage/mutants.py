@@ -9,6 +9,7 @@ from unittest import mock
 import msgspec
 
 from raftlog.broker.coordinators import standby
+from raftlog.broker.repair.epoch_starts import EpochStarts
 from raftlog.broker.repair.log_repair import LogRepair
 from raftlog.broker.repair.other_copies import OtherCopies
 from raftlog.broker.repair.scrubber import Scrubber
@@ -85,6 +86,11 @@ def start_cuts_at_damage() -> Any:
 @mutant("a start after a crash believes the epoch of the last batch", own_run=scenes.FalseEpochAfterACrash.of_seed)
 def false_epoch_trusted() -> Any:
     return mock.patch.object(lost_segments, "close_false_epoch", lambda log, *, leader_epoch: None)
+
+
+@mutant("a start after a crash believes where its batches begin an epoch", own_run=scenes.MovedEpochStart.of_seed)
+def epoch_starts_not_confirmed() -> Any:
+    return mock.patch.object(EpochStarts, "_compare", _nothing)
 
 
 @mutant("a bad block in a segment stops the start", own_run=scenes.BadBlocksAtAStart.of_seed)

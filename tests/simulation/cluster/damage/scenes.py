@@ -294,6 +294,23 @@ class FalseEpochAfterACrash(Scene):
         await self._write(3)
 
 
+class MovedEpochStart(Scene):
+    """After a crash, a follower's last batch of epoch 0 or its first of epoch 1 has the other epoch."""
+
+    async def _play(self) -> None:
+        await self._write(3)
+        await self._cluster.stop(FIRST)
+        await self._write(3)
+        await self._start(FIRST)
+        await self._cluster.wait_until_whole()
+        await self._cluster.kill(THIRD)
+        self._flip(THIRD, "leader epoch", batch=2 + self._plan.seed % 2, bit=0)
+        await self._start(THIRD)
+        await asyncio.sleep(2 * ATTEMPTS_S)
+        if any(map(self._wounds.is_in_place, self._wounds.all)):
+            self._report("damage not healed", "the false epoch waits for a scrub")
+
+
 class BadBlocksAtAStart(Scene):
     """After a crash, no segment of a follower can be read completely, and neither can its time indexes."""
 
@@ -475,6 +492,7 @@ SCENES: Final[tuple[type[Scene], ...]] = (
     NoCopyLeft,
     DamageBeforeACrash,
     FalseEpochAfterACrash,
+    MovedEpochStart,
     BadBlocksAtAStart,
     TornSnapshots,
     FalseLogStart,

@@ -1,0 +1,112 @@
+"""Confirms where the newest leader epochs begin, after a crash.
+
+A start reads the epochs that were not flushed from the batches, where no CRC covers them. If the
+last batch of an epoch or the first one of the next is damaged, their order may still be valid.
+Then only the other replicas can tell. With a false start of an epoch, this replica would refuse
+their copies in a repair, and would truncate its followers at the wrong offset.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+from raftlog.broker.replication.hosted import HostedPartitions
+from raftlog.broker.replication.partition import Partition
+from raftlog.broker.replication.replica_reads import ReplicaReads
+from raftlog.errors import ErrorCode, RaftlogError
+from raftlog.ids import LeaderEpoch, NodeId, Offset
+from raftlog.protocol.batches import BatchHeader, parse_header, verify
+
+BACKOFF_S_MIN: Final = 1.0
+BACKOFF_S_MAX: Final = 60.0
+
+
+class EpochStarts:
+    """Compares the two batches at each unconfirmed start with those of the other replicas."""
+
+    def __init__(self, hosted: HostedPartitions, reads: ReplicaReads) -> None:
+        self._hosted = hosted
+        self._reads = reads
+
+    async def confirm_all(self) -> None:
+        """Return when no log has an unconfirmed start."""
+        backoff_s = BACKOFF_S_MIN
+        while partitions := self._unconfirmed():
+            await asyncio.sleep(backoff_s)
+            backoff_s = min(2 * backoff_s, BACKOFF_S_MAX)
+            for partition in partitions:
+                await self.confirm(partition)
+                await asyncio.sleep(0)
+
+    def _unconfirmed(self) -> list[Partition]:
+        partitions = self._hosted.by_name.values()
+        return [partition for partition in partitions if partition.log.unconfirmed_epoch_starts]
+
+    async def confirm(self, partition: Partition) -> None:
+        """Make one attempt. A batch with a false epoch is left to the repair."""
+        starts = partition.log.unconfirmed_epoch_starts
+        for start_offset in sorted(starts):
+            try:
+                await self._compare(partition, start_offset - 1)
+                await self._compare(partition, start_offset)
+            except RaftlogError:
+                return  # A replica is down, behind or damaged. The start stays unconfirmed.
+            starts.discard(start_offset)
+
+    async def _compare(self, partition: Partition, offset: Offset) -> None:
+        """Correct the epoch of one batch if all witnesses have another. Raises RaftlogError."""
+        log = partition.log
+        rewind_count = partition.rewind_count
+        witnesses = self._witnesses(partition)
+        if not witnesses or not log.log_start_offset <= offset < log.log_end_offset:
+            return
+        if offset >= partition.high_watermark:
+            raise RaftlogError(f"offset {offset} is not committed yet")
+        end_offset = log.log_end_offset
+        batch = await log.read_checked(offset, size_bytes_max=1, end_offset=end_offset, minimum_one_batch=True)
+        if not len(batch):
+            return
+        own = parse_header(batch)
+
+        epochs: set[LeaderEpoch] = set()
+        for node_id in witnesses:
+            epochs.add(await self._epoch_on(node_id, partition, own))
+            if own.leader_epoch in epochs or len(epochs) > 1:
+                return
+        if partition.log is not log or partition.rewind_count != rewind_count:
+            raise RaftlogError("the log has changed")
+        log.correct_epoch(own, epochs.pop())
+
+    def _witnesses(self, partition: Partition) -> list[NodeId]:
+        """Return the replicas that can overrule this one together. Raises RaftlogError."""
+        state = self._hosted.image.partition(partition.name)
+        if state is None:
+            return []
+        others = [node_id for node_id in state.replicas if node_id != self._hosted.node_id]
+        if not others:
+            return []
+        # A replica that is not in sync may have the same batch from an attempt in another epoch.
+        has_diverged = partition.leading is None and partition.agreed_epoch != state.leader_epoch
+        if has_diverged or not set(state.replicas) <= set(state.isr):
+            raise RaftlogError("some replica is not in sync")
+        # Two replicas that have both crashed must not exchange their epochs, so the leader wins.
+        if partition.leading is not None and len(others) == 1:
+            return []
+        return others if all(map(self._reads.can_ask, others)) else []
+
+    async def _epoch_on(self, node_id: NodeId, partition: Partition, own: BatchHeader) -> LeaderEpoch:
+        """Return the epoch of a batch on another replica. Raises RaftlogError.
+
+        A replica that no longer has the batch, or has compacted it, does not contradict this one.
+        """
+        found = await self._reads.read(node_id, partition, range(own.last_offset, own.end_offset))
+        if found.error_code == ErrorCode.offset_out_of_range or found.is_given_up:
+            return own.leader_epoch
+        if found.error_code != ErrorCode.none:
+            raise RaftlogError(f"broker {node_id} has answered with {found.error_code.name}")
+        if not found.records:
+            return own.leader_epoch
+        other = verify(found.records)
+        is_same = (other.base_offset, other.crc) == (own.base_offset, own.crc)
+        return other.leader_epoch if is_same else own.leader_epoch

@@ -1,0 +1,71 @@
+"""Decides the leader epochs of the batches that a start reads again.
+
+No CRC covers the epoch of a batch, and damage may have removed the batch that began an epoch.
+`leader-epoch-checkpoint` has a checksum, so it counts for the offsets that were on disk with it.
+As in an inspection, only two batches in a row can prove that the file is wrong.
+"""
+
+from __future__ import annotations
+
+from raftlog.core.log.epochs import EpochCache
+from raftlog.ids import NO_LEADER_EPOCH, LeaderEpoch, Offset
+from raftlog.protocol.batches import BatchHeader
+from raftlog.storage.damage.inspection import has_known_epoch
+
+
+class RecoveredEpochs:
+    """Continues `epochs` with the batches from `start_offset` on."""
+
+    def __init__(
+        self,
+        epochs: EpochCache,
+        *,
+        stored: EpochCache,
+        start_offset: Offset,
+        recovery_point: Offset,
+        torn_offset: Offset,
+    ) -> None:
+        """From `torn_offset` on, a truncation may have replaced the batches that `stored` knows."""
+        epochs.truncate_from_end(start_offset)
+        self._epochs = epochs
+        self._stored = stored
+        self._recovery_point = recovery_point
+        self._torn_offset = torn_offset
+        self._next_offset = start_offset
+        self._overruled: BatchHeader | None = None  # The last batch, if the file contradicts it.
+
+    def add(self, header: BatchHeader) -> None:
+        epoch = self._epoch_of(header)
+        if epoch >= 0 and epoch != self._epochs.latest_epoch:
+            self._fill_gap(end_offset=header.base_offset, epoch_max=epoch)
+            self._epochs.assign(epoch, header.base_offset)
+        self._next_offset = header.end_offset
+
+    def finish(self, end_offset: Offset) -> None:
+        """Add the epochs that begin between the last batch and the end of the log."""
+        self._fill_gap(end_offset=end_offset, epoch_max=self._stored.latest_epoch)
+
+    def _epoch_of(self, header: BatchHeader) -> LeaderEpoch:
+        previous = self._overruled
+        self._overruled = None
+        if previous is None and header.end_offset > self._torn_offset:
+            return header.leader_epoch
+        if has_known_epoch(header, self._stored):
+            return header.leader_epoch
+        if previous is None:
+            # The batch stays as it is. A read or a scrub finds it, and the repair corrects it.
+            self._overruled = header
+            return self._stored.epoch_at(header.last_offset)
+
+        self._stored = EpochCache()
+        if previous.leader_epoch > NO_LEADER_EPOCH:
+            self._epochs.assign(previous.leader_epoch, previous.base_offset)
+        return header.leader_epoch
+
+    def _fill_gap(self, *, end_offset: Offset, epoch_max: LeaderEpoch) -> None:
+        """Add the stored epochs that begin after the last batch. No batch tells about them."""
+        end_offset = min(end_offset, self._recovery_point)
+        for start_offset in self._stored.starts_between(self._next_offset - 1, end_offset):
+            epoch = self._stored.epoch_at(start_offset)
+            if self._epochs.latest_epoch < epoch <= epoch_max:
+                self._epochs.assign(epoch, start_offset)

@@ -1,0 +1,127 @@
+"""A start or a truncation that reads damaged batches keeps the true leader epochs and transactions."""
+
+from __future__ import annotations
+
+import pytest
+from storage_helpers import TOPIC_ID, append, idempotent, new_log, open_log, run
+
+from raftlog.errors import RecordsDamaged
+from raftlog.protocol.batches import parse_header
+from raftlog.storage import checkpoints
+from raftlog.storage.log import Log
+from raftlog.testing.simulation.memory_files import MemoryFiles
+
+DIRECTORY = "/data/flights-3"
+FIRST = f"{DIRECTORY}/00000000000000000000"
+SIZE = len(idempotent(0))
+EPOCH_END = 16  # The leader epoch ends at this byte of a batch.
+EPOCHS = [(2, 0), (3, 3)]
+
+
+def written(files: MemoryFiles, *, flushed_count: int = 7) -> Log:
+    """Return a log with seven batches. Epoch 3 begins at offset 3, and the second segment at 5."""
+    log = new_log(files)
+    for offset, epoch in enumerate((2, 2, 2, 3, 3, 3, 3)):
+        if offset == 5:
+            log.roll()
+        append(log, idempotent(offset), epoch=epoch)
+        if offset + 1 == flushed_count:
+            run(log.flush())
+    return log
+
+
+def flip_epoch(files: MemoryFiles, offset: int) -> None:
+    content = bytearray(files.read(f"{FIRST}.log"))
+    content[offset * SIZE + EPOCH_END - 1] ^= 1
+    files.replace(f"{FIRST}.log", bytes(content))
+
+
+def cut_after(files: MemoryFiles, batch_count: int) -> None:
+    file = files.open(f"{FIRST}.log")
+    file.truncate(batch_count * SIZE)
+    file.close()
+
+
+def remove_snapshots(files: MemoryFiles) -> None:
+    for name in files.list(DIRECTORY):
+        if name.endswith(".snapshot"):
+            files.remove(f"{DIRECTORY}/{name}")
+
+
+@pytest.mark.parametrize("high_watermark", [0, 7])
+def test_an_epoch_keeps_its_start_if_its_first_batch_is_cut_off(high_watermark: int) -> None:
+    files = MemoryFiles()
+    written(files).abandon()
+    cut_after(files, 2)
+    files.remove(f"{FIRST}.index")  # So the start reads this segment again.
+    log = open_log(files, recovery_point=7, high_watermark=high_watermark)
+    assert log.epochs.entries() == EPOCHS
+    assert not log.unconfirmed_epoch_starts
+
+
+@pytest.mark.parametrize("offset", [2, 3])
+def test_the_checkpoint_overrules_one_flushed_batch(offset: int) -> None:
+    files = MemoryFiles()
+    written(files).abandon()
+    flip_epoch(files, offset)
+    log = open_log(files, recovery_point=5, high_watermark=5)
+    assert log.epochs.entries() == EPOCHS
+    found = run(log.inspect(log.segments.holding(0)))
+    assert f"the batch at offset {offset} has the wrong leader epoch" in found.problem
+
+
+def test_two_batches_overrule_an_outdated_checkpoint() -> None:
+    files = MemoryFiles()
+    written(files).abandon()
+    outdated = checkpoints.format_epochs(EPOCHS[:1], TOPIC_ID)
+    files.replace(f"{DIRECTORY}/{checkpoints.LEADER_EPOCHS}", outdated)
+    assert open_log(files, recovery_point=5, high_watermark=5).epochs.entries() == EPOCHS
+
+
+@pytest.mark.parametrize(("offset", "false_start", "true_epoch"), [(2, 2, 2), (3, 4, 3)])
+def test_an_epoch_that_was_not_flushed_can_be_corrected(offset: int, false_start: int, true_epoch: int) -> None:
+    files = MemoryFiles()
+    written(files, flushed_count=1).abandon()
+    flip_epoch(files, offset)
+    log = open_log(files, recovery_point=1, high_watermark=1)
+    assert log.unconfirmed_epoch_starts == {false_start}
+
+    log.correct_epoch(parse_header(files.read(f"{FIRST}.log"), offset * SIZE), true_epoch)
+    assert log.epochs.entries() == EPOCHS
+    assert log.damage.covers(range(offset, offset + 1))
+
+
+@pytest.mark.parametrize("is_index_missing", [False, True])
+def test_a_start_that_reads_producers_from_a_cut_segment_asks_for_a_replay(is_index_missing: bool) -> None:
+    files = MemoryFiles()
+    run(written(files).close())
+    cut_after(files, 2)
+    remove_snapshots(files)
+    if is_index_missing:
+        files.remove(f"{FIRST}.index")
+    log = open_log(files, recovery_point=7, clean_shutdown=True)
+    assert log.damage.covers(range(2, 5))
+    assert log.damage.replay_offset == 0
+
+
+def opened_with_unnoticed_cut() -> Log:
+    """Return a log whose only producer snapshot is at its end."""
+    files = MemoryFiles()
+    run(written(files).close())
+    cut_after(files, 2)
+    files.remove(f"{DIRECTORY}/00000000000000000005.snapshot")
+    log = open_log(files, recovery_point=7, clean_shutdown=True)
+    assert not log.damage
+    return log
+
+
+def test_a_truncation_is_not_prepared_from_a_cut_segment() -> None:
+    with pytest.raises(RecordsDamaged, match="offsets 2 to 4 are missing"):
+        run(opened_with_unnoticed_cut()._producers_at(6))
+
+
+def test_a_truncation_that_reads_producers_from_a_cut_segment_asks_for_a_replay() -> None:
+    log = opened_with_unnoticed_cut()
+    log.truncate_to(6)
+    assert log.damage.covers(range(2, 5))
+    assert log.damage.replay_offset == 0
