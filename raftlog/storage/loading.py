@@ -115,6 +115,7 @@ class Loader:
     are_epochs_rebuilt: bool = False
     recovered_offset: Offset = 0  # The end of the last batch that the recovery has read.
     last_gap: _Gap | None = None  # Directly before that batch.
+    resumed: Segment | None = None  # This segment ends at its flush mark until it is recovered.
 
     async def load(self) -> Loaded:
         """Return the log's content, repaired if necessary. Raises Mended, and StorageError, which names the path."""
@@ -139,6 +140,7 @@ class Loader:
         marked = None if self.clean_shutdown or first == len(self.segments) else self._resume(self.segments[first], names)
         if marked is not None:
             end_offset = marked.end_offset
+            self.resumed = self.segments[first]
         if self.clean_shutdown:
             self.snapshots.truncate(end_offset)
         await self._restore_producers(end_offset, marked=None if marked is None else self.segments[first])
@@ -485,7 +487,7 @@ class Loader:
                 yield [item for item in found if item[1].base_offset >= start_offset]
             if scan.problem is not None:
                 self._suspect(place, intact_offset, scan.problem)
-            elif place + 1 < len(self.segments) and self.segments[place + 1].base_offset <= end_offset:
+            elif segment is not self.segments[-1] and segment is not self.resumed:
                 self._suspect_early_end(place, intact_offset)
 
     def _suspect_early_end(self, place: int, end_offset: Offset) -> None:
@@ -667,7 +669,7 @@ class Loader:
         """Return the offsets at which only the batches say that one epoch follows another."""
         stored = set(self.stored_epochs.entries())
         later = self.epochs.entries()[1:]
-        return {start_offset for epoch, start_offset in later if (epoch, start_offset) not in stored}
+        return {start for epoch, start in later if (epoch, start) not in stored}
 
 
 async def sync_recovered(active: Segment, directory: PartitionDirectory) -> None:

@@ -95,18 +95,21 @@ class LogRebuilds(LogReads):
 
         Nothing changes if the epoch does not fit between those of its neighbours.
         """
+        if self.epochs.epoch_at(header.last_offset) != header.leader_epoch:
+            return  # It was corrected while the other replicas were asked.
         epoch_before = self.epochs.epoch_at(header.base_offset - 1)
         epoch_after = self.epochs.epoch_at(header.end_offset)
         if not max(epoch_before, 0) <= epoch <= epoch_after:
             return
-        later = [(each, start) for each, start in self.epochs.entries() if start > header.end_offset]
+        entries = self.epochs.entries()
         self.epochs.truncate_from_end(header.base_offset)
         self.epochs.assign(epoch, header.base_offset)
         self.epochs.assign(epoch_after, header.end_offset)
-        for later_epoch, start_offset in later:
-            self.epochs.assign(later_epoch, start_offset)
+        for later_epoch, start_offset in entries:
+            if start_offset > header.end_offset:
+                self.epochs.assign(later_epoch, start_offset)
         self.epochs.truncate_from_start(self.earliest_offset)
-        reason = f"the batch at offset {header.base_offset} has leader epoch {epoch} on the other replicas"
+        reason = f"the batch at offset {header.base_offset} has leader epoch {epoch} elsewhere"
         self.suspect(header.base_offset, reason, is_confirmed=True)
 
     # --- the files of the log ---

@@ -63,7 +63,7 @@ class CheckedSegment(SegmentFiles):
         if end_offset >= next_offset or self.ends_early:
             return None
         layout = self.layout
-        if layout is not None and (layout.size_bytes, layout.end_offset) == (self.size_bytes, next_offset):
+        if layout and layout.size_bytes == self.size_bytes and layout.end_offset == next_offset:
             return None
         return f"offsets {end_offset} to {next_offset - 1} are missing"
 

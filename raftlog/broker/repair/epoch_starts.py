@@ -63,8 +63,12 @@ class EpochStarts:
             return
         if offset >= partition.high_watermark:
             raise RaftlogError(f"offset {offset} is not committed yet")
-        end_offset = log.log_end_offset
-        batch = await log.read_checked(offset, size_bytes_max=1, end_offset=end_offset, minimum_one_batch=True)
+        batch = await log.read_checked(
+            offset,
+            size_bytes_max=1,
+            end_offset=log.log_end_offset,
+            minimum_one_batch=True,
+        )
         if not len(batch):
             return
         own = parse_header(batch)
@@ -87,8 +91,8 @@ class EpochStarts:
         if not others:
             return []
         # A replica that is not in sync may have the same batch from an attempt in another epoch.
-        has_diverged = partition.leading is None and partition.agreed_epoch != state.leader_epoch
-        if has_diverged or not set(state.replicas) <= set(state.isr):
+        may_diverge = partition.leading is None and partition.agreed_epoch != state.leader_epoch
+        if may_diverge or not set(state.replicas) <= set(state.isr):
             raise RaftlogError("some replica is not in sync")
         # Two replicas that have both crashed must not exchange their epochs, so the leader wins.
         if partition.leading is not None and len(others) == 1:

@@ -50,7 +50,7 @@ class RepairService:
             history=self.history,
         )
         self._epoch_starts = EpochStarts(self._hosted, replicas.replica_reads)
-        self._confirming = OccasionalWork(self._epoch_starts.confirm_all, "confirming leader epochs")
+        self._confirming = OccasionalWork(self._epoch_starts.confirm_all, "confirming epochs")
         self.scrubber = Scrubber(
             environment,
             settings,

@@ -1,4 +1,4 @@
-"""A start or a truncation that reads damaged batches keeps the true leader epochs and transactions."""
+"""A start or a truncation that reads damaged batches keeps the true epochs and transactions."""
 
 from __future__ import annotations
 

@@ -295,7 +295,7 @@ class FalseEpochAfterACrash(Scene):
 
 
 class MovedEpochStart(Scene):
-    """After a crash, a follower's last batch of epoch 0 or its first of epoch 1 has the other epoch."""
+    """After a crash, a follower's epoch 1 seems to begin one batch earlier or later."""
 
     async def _play(self) -> None:
         await self._write(3)
