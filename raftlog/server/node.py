@@ -101,6 +101,8 @@ class Node:
         self._ready: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.failed: asyncio.Future[str] = asyncio.get_running_loop().create_future()
         self._stopping = False
+        self._stop_lock = asyncio.Lock()
+        self._is_stopped = False
         self._is_refused = False
         self._healed: list[DamagedFile] = []  # By the start. The next scrub returns them.
 
@@ -259,7 +261,17 @@ class Node:
             self.failed.set_result(reason)
 
     async def stop(self) -> None:
-        """Shut down cleanly: hand over leadership, flush the logs and mark them clean. The time for this is limited."""
+        """Shut down cleanly: hand over leadership, flush the logs and mark them clean. The time for this is limited.
+
+        A second call only waits for the first. It must not write to directories that the first has
+        unlocked, because the next process may be using them.
+        """
+        async with self._stop_lock:
+            if not self._is_stopped:
+                await self._stop()
+                self._is_stopped = True
+
+    async def _stop(self) -> None:
         self._stopping = True
         if self.broker is not None and not self.failed.done():
             if self.broker.tiering is not None:

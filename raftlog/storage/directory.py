@@ -258,6 +258,12 @@ class LogDirectory(DirectoryCheckpoints):
             self.closed_in = checkpoints.broker_epoch_in(self._files.read(path))
         self._files.remove(path)
         self._files.sync_directory(self.path)
+        last_epoch = NO_BROKER_EPOCH if self.inventory is None else self.inventory.broker_epoch
+        if NO_BROKER_EPOCH < self.closed_in < last_epoch:
+            # A hung write may have ended after the next start, or a backup has brought it back.
+            logger.warning("%s is ignored: a later process has used the directory", path)
+            self.closed_in = NO_BROKER_EPOCH
+            return False
         return True
 
     def _add(self, log: Log) -> None:
@@ -598,7 +604,8 @@ class LogDirectory(DirectoryCheckpoints):
             await self._checkpoint_logs()
             await self.checkpoint_topic_ids()
             problems += [f"the former log {path} is open in another program" for path in self.departures.paths]  # It was not flushed.
-            if not problems and not any(log.failed for log in self.logs.values()):
+            is_locked = self._unlock is not None  # It may have failed or been abandoned meanwhile.
+            if is_locked and not problems and not any(log.failed for log in self.logs.values()):
                 # The mark promises that all files of all logs are on disk as they were closed: the next start checks none of them.
                 await self._files.replace_later(self._path(checkpoints.CLEAN_SHUTDOWN), b'{"version":0,"brokerEpoch":%d}' % broker_epoch)
         except StorageError as error:

@@ -41,6 +41,21 @@ def test_a_node_serves_its_data_again_after_a_restart(tmp_path: Path, crash: boo
     asyncio.run(main())
 
 
+def test_overlapping_stops_mark_the_directory_clean_once(tmp_path: Path) -> None:
+    """A second mark would come after the next process has started, and hide its crash."""
+
+    async def main() -> None:
+        mark = tmp_path / ".kafka_cleanshutdown"
+        async with running(settings(tmp_path)) as node:
+            stops = [asyncio.ensure_future(node.stop()) for _ in range(3)]
+            await asyncio.wait(stops, return_when=asyncio.FIRST_COMPLETED)
+            mark.unlink()  # The next start does this.
+            await asyncio.gather(*stops)
+        assert not mark.exists()
+
+    asyncio.run(main())
+
+
 def test_a_broker_without_controller_role_follows_the_metadata_log(tmp_path: Path) -> None:
     async def main() -> None:
         first_settings = settings(tmp_path / "1")

@@ -169,6 +169,44 @@ def test_a_clean_shutdown_notes_the_epoch_of_the_broker(tmp_path: Path) -> None:
     assert run(start(broker_epoch=1)) == -1
 
 
+def test_the_mark_of_an_earlier_process_is_no_clean_shutdown(tmp_path: Path) -> None:
+    mark = tmp_path / checkpoints.CLEAN_SHUTDOWN
+
+    async def register_and_stop(broker_epoch: int) -> tuple[bool, int]:
+        manager = manager_in(tmp_path)
+        await manager.open(CLUSTER, 1)
+        manager.standing.broker_epoch = broker_epoch
+        await manager.standing.save()
+        await manager.close(broker_epoch=broker_epoch)
+        return manager.directories[0].was_closed_cleanly, manager.closed_in
+
+    run(register_and_stop(7))
+    old_mark = mark.read_bytes()
+    assert run(register_and_stop(9)) == (True, 7)
+    mark.write_bytes(old_mark)
+    assert run(register_and_stop(11)) == (False, -1)
+
+
+def test_a_directory_that_fails_while_it_is_closed_is_not_marked_clean() -> None:
+    async def main() -> None:
+        files = MemoryFiles()
+        environment = Environment(ManualClock(), random.Random(5), files, cast(Network, None))
+        manager = LogManager(environment, settings_for("/data"))
+        await manager.open(CLUSTER, 1)
+        await fill(manager)
+
+        async def fail_at_a_checkpoint(path: str) -> None:
+            if path.endswith(checkpoints.TOPIC_IDS):
+                manager.directories[0].fail(StorageError("input/output error"))
+
+        files.sync_delay = fail_at_a_checkpoint
+        await manager.close()
+        assert manager.directories[0].failure is not None
+        assert not files.exists(f"/data/{checkpoints.CLEAN_SHUTDOWN}")
+
+    run(main())
+
+
 def test_a_killed_process_loses_no_records(tmp_path: Path) -> None:
     async def killed() -> bytes:
         manager = manager_in(tmp_path)
