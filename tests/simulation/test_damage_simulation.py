@@ -2,10 +2,16 @@
 
 from __future__ import annotations
 
+from collections import Counter
+from unittest.mock import Mock
+
 import pytest
 
+from raftlog.testing.simulation.memory_files import MemoryFiles
 from tests.seeds import seeds
+from tests.simulation.cluster.damage.harms import FLIP, Harm
 from tests.simulation.cluster.damage.scenes import SCENES, Scene
+from tests.simulation.cluster.damage.wounds import Wounds
 from tests.simulation.cluster.mutants import MUTANTS, hunt
 from tests.simulation.cluster.simulate import simulate
 from tests.simulation.cluster.tiering import run as tiering
@@ -33,6 +39,16 @@ def test_damage_of_tiered_topics_is_healed(seed: int) -> None:
 @pytest.mark.parametrize("scene", SCENES, ids=lambda scene: scene.__name__)
 def test_a_scripted_run_ends_with_intact_replicas(scene: type[Scene], seed: int) -> None:
     assert not scene.of_seed(seed).problems
+
+
+def test_the_checks_know_that_a_truncation_leaves_earlier_damage() -> None:
+    disk = MemoryFiles()
+    disk.replace("/node-1/file", bytes(100))
+    wounds = Wounds(Mock(disks={1: disk}), Counter())
+    wounds.harm(1, None, "/node-1/file", Harm(FLIP, range(40, 41)))
+    for size_bytes, is_in_place in ((60, True), (40, False)):
+        disk.open("/node-1/file").truncate(size_bytes)
+        assert wounds.is_in_place(wounds.all[0]) == is_in_place
 
 
 @pytest.mark.long

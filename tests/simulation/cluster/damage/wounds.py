@@ -81,7 +81,9 @@ class Wounds:
             return inode is None
         if wound.harm.kind == harms.UNREADABLE:
             return inode is wound.inode and bool(inode.unreadable)
-        return inode is wound.inode and inode.content.startswith(wound.content)
+        # A truncation behind the damaged bytes leaves them in the file.
+        damaged_part = wound.content[: wound.harm.positions.stop]
+        return inode is wound.inode and inode.content.startswith(damaged_part)
 
     def is_damaged(self, directory: str) -> bool:
         """True if the directory of a partition has a damaged segment, or its node knows that records are missing."""
