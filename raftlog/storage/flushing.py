@@ -75,7 +75,7 @@ class LogFlusher:
         """Write the leader epochs with the next flush: their file gets other ones."""
         self._written_epochs = None
 
-    async def flush(self, end_offset: Offset) -> None:
+    async def flush(self, end_offset: Offset, *, on_missing: Callable[[Segment], object]) -> None:
         """Bring all below the log's end to disk, then move the recovery point there.
 
         The recovery point vouches for records and indexes, the epochs that begin in them, and the names of the files. It
@@ -83,6 +83,8 @@ class LogFlusher:
 
         After a cut, the directory's checkpoints come first. The old recovery point would vouch for records that are written in
         the place of others, and an old log start may be below the first epoch.
+
+        A segment whose file is gone is damage to this log, and no failure of the disk.
         """
         segments, changes, active, cuts = self._segments, self._segments.changes, self._segments.active, self._cuts
         epochs = self._epochs.entries()
@@ -90,7 +92,10 @@ class LogFlusher:
             await self.write_checkpoints()
         await self._snapshots.write()
         for segment in self._unflushed(end_offset):
-            await segment.sync_all()
+            if segment.is_missing():
+                on_missing(segment)
+            else:
+                await segment.sync_all()
         if changes != segments.changes:
             return  # The log may have been deleted.
         was_identity_synced = self.is_identity_synced

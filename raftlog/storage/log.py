@@ -197,10 +197,13 @@ class Log(LogAppends, LogRebuilds, TieredLog):
             if self.failed:  # A second fsync would succeed without saving what the first one has lost.
                 raise KafkaStorageError(self._failure)
             try:
-                await self.flusher.flush(self.log_end_offset)
+                await self.flusher.flush(self.log_end_offset, on_missing=self._suspect_missing)
             except StorageError as error:
                 if not self.segments.is_abandoned:  # Else the files may be gone, and nobody relies on them.
                     raise self._fail(error) from error
+
+    def _suspect_missing(self, segment: Segment) -> None:
+        self.suspect(segment.base_offset, f"{segment.path()} is missing", is_confirmed=True)
 
     @property
     def is_mark_due(self) -> bool:

@@ -159,6 +159,16 @@ class SegmentFiles:
             self._file = self._directory.handles.open(self.path(), self)
         return self._file
 
+    def is_missing(self) -> bool:
+        """True if the `.log` file is neither open nor in its directory. Raises StorageError.
+
+        If the whole directory is gone, the disk has failed, and this is False.
+        """
+        if self._file is not None or self.is_removed:
+            return False
+        files = self._directory.files
+        return not files.exists(self.path()) and files.exists(self._directory.path)
+
     def release(self) -> None:
         self.last_range = None
         if self._file is not None:

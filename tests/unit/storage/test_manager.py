@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import cast
 
 import pytest
-from storage_helpers import NAME, T0, TOPIC_ID, ManualClock, batch, config_of, read_whole, run, settings_for
+from storage_helpers import NAME, T0, TOPIC_ID, ManualClock, batch, config_of, new_log, read_whole, run, settings_for
 
 from raftlog.environment import Environment, Network
 from raftlog.errors import KafkaStorageError, StorageError
@@ -203,6 +203,29 @@ def test_a_directory_that_fails_while_it_is_closed_is_not_marked_clean() -> None
         await manager.close()
         assert manager.directories[0].failure is not None
         assert not files.exists(f"/data/{checkpoints.CLEAN_SHUTDOWN}")
+
+    run(main())
+
+
+@pytest.mark.parametrize("is_disk_gone", [False, True])
+def test_a_flush_takes_a_missing_segment_for_damage(tmp_path: Path, is_disk_gone: bool) -> None:
+    async def main() -> None:
+        files = OsFiles()
+        log = new_log(files, str(tmp_path / "flights-3"), segment_bytes=1024)
+        for _ in range(10):
+            log.append_as_leader(batch(b"x" * 100), leader_epoch=1, now_ms=T0)
+        first, end_offset = log.segments.rolled()[0]
+        log.segments.close()
+        if is_disk_gone:
+            files.remove_tree(log.directory)
+            with pytest.raises(KafkaStorageError):
+                await log.flush()
+        else:
+            files.remove(first.path())
+            await log.flush()
+            assert [found.offsets for found in log.damage.ranges] == [range(end_offset)]
+        assert log.failed == is_disk_gone
+        log.abandon()
 
     run(main())
 
