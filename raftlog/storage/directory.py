@@ -31,7 +31,8 @@ from raftlog.storage.log import Log
 from raftlog.storage.log_identity import LogIdentity, identify
 from raftlog.storage.new_logs import NewLogs
 from raftlog.storage.segment import Segment
-from raftlog.storage.segment_counts import lacks_segments
+from raftlog.storage.segment_counts import lacks_segments, mark_by_stray_indexes
+from raftlog.storage.stray_indexes import remove_stray_indexes
 
 logger = logging.getLogger(__name__)
 
@@ -184,6 +185,8 @@ class LogDirectory(DirectoryCheckpoints):
             point, cleaned = recovery_points.get(name, 0), self.cleaned_offsets.get(name, 0)
             if name in counts and lacks_segments(log, counts[name], recovery_point=point, names=files, cleaned_offset=cleaned):
                 self.holed[name] = counts[name]
+            elif not clean and (mark := mark_by_stray_indexes(log)) is not None:
+                self.holed[name] = mark
             await asyncio.sleep(0)  # Other tasks run between two logs.
 
         await self._for_each(open_one, found)
@@ -199,6 +202,9 @@ class LogDirectory(DirectoryCheckpoints):
             if is_deleted(name):
                 self._background.spawn(self._remove_tree(self._path(name)))
         await self._checkpoint_logs()  # A log may end below its recovery point now.
+        for log in self.logs.values():  # The checkpoint now has what these files proved.
+            if strays := log.damage.stray_indexes:
+                remove_stray_indexes(self._directory_of(log.topic_partition), strays)
 
     def _identify(self, name: TopicPartition, stored: Mapping[str, dict[TopicPartition, int]], *, was_replaced: bool) -> LogIdentity:
         """Return a log's topic id, and remove what the checkpoints in `stored` say about another topic of its name.

@@ -52,6 +52,7 @@ from raftlog.storage.segment_files import (
     file_name,
 )
 from raftlog.storage.steps import run_cold
+from raftlog.storage.stray_indexes import stray_indexes_in
 
 SEGMENTS_PER_SLICE: Final = 200  # Looked at in one turn of the event loop, 0.01 ms each.
 UNCOMMITTED_BYTES_MAX: Final = 128 * 2**20  # Read from each log to find repeated batches. More means an old high watermark.
@@ -223,6 +224,7 @@ class Loader:
             elif name.endswith(SNAPSHOT_SUFFIX) and (stem := name.removesuffix(SNAPSHOT_SUFFIX)).isdigit():
                 snapshots.append(int(stem))
         self.damage.kept_names = tuple(sorted(name for name in names if name.endswith(DAMAGED_SUFFIX)))
+        self.damage.stray_indexes = stray_indexes_in(names)
         self._remove_stray_checksums(names)
         self.segments.sort(key=lambda segment: segment.base_offset)
         for number, segment in enumerate(self.segments, 1):

@@ -13,6 +13,7 @@ from typing import Final
 from raftlog.ids import Offset
 from raftlog.storage.log import Log
 from raftlog.storage.segment_files import DELETED
+from raftlog.storage.stray_indexes import base_of
 
 COUNTS: Final = 1_000_000
 
@@ -49,6 +50,20 @@ def lacks_segments(log: Log, mark: int, *, recovery_point: Offset, names: Iterab
         lacks_first = not deleted and log.segments.bases[0] > first_offset
         return lacks_first or (names is None and missing > 1) or (missing > 0 and _has_gap(log, max(first_offset, cleaned_offset)))
     return missing > 0
+
+
+def mark_by_stray_indexes(log: Log) -> int | None:
+    """Return the mark that a log would have had, if its indexes show that it lost its first segments.
+
+    After a crash, the checkpoint may be older than those segments. Without this, the log would
+    begin later, and make the other replicas delete the records when it leads.
+    """
+    first_offset = log.segments.bases[0]
+    lost_bases = sorted(base for base in map(base_of, log.damage.stray_indexes) if base < first_offset)
+    if not lost_bases or log.earliest_offset >= first_offset:
+        return None
+    start_offset = lost_bases[max(0, bisect_right(lost_bases, log.earliest_offset) - 1)]
+    return start_offset * COUNTS + min(len(log.segments) + 1, COUNTS - 1)
 
 
 def _has_gap(log: Log, start_offset: Offset) -> bool:

@@ -28,7 +28,7 @@ from raftlog.broker.repair.lost_markers import LostMarkers
 from raftlog.broker.repair.other_copies import OtherCopies
 from raftlog.broker.replication.partition import Partition
 from raftlog.core.log.placeholders import Placeholder
-from raftlog.ids import NodeId
+from raftlog.ids import NO_LEADER_EPOCH, NodeId
 from raftlog.protocol.scrub_report import Outcome
 from raftlog.storage.checkpoints import LEADER_EPOCHS
 from raftlog.storage.damage.inspection import ABORTED_REASON, MISSING_REASON, Inspection
@@ -77,6 +77,8 @@ class LogRepair:
             await self._give_up_rest()
 
         if not log.damage.ranges:
+            if log.epochs.epoch_at(log.log_start_offset) == NO_LEADER_EPOCH:
+                await self._rebuild_epochs()  # They were lost with the first segments.
             await self._replay()
             self._forget_replay_if_whole()
         await log.save_damage()

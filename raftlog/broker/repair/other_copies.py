@@ -17,7 +17,7 @@ from raftlog.core.log.placeholders import is_missing, stands_for_damage
 from raftlog.core.tiering.copies import Head
 from raftlog.environment import Buffer
 from raftlog.errors import CorruptMessage, ErrorCode, OffsetOutOfRange, RaftlogError
-from raftlog.ids import NodeId, Offset
+from raftlog.ids import NO_LEADER_EPOCH, NodeId, Offset
 from raftlog.protocol.batches import verify
 from raftlog.storage.damage.inspection import has_known_epoch
 from raftlog.storage.damage.salvage import BATCH_BYTES_MAX, Salvaged
@@ -69,7 +69,7 @@ class OtherCopies:
             found = await self._ask(node_id, offsets)
             if found is None:
                 continue
-            if found.error_code == ErrorCode.none and (batches := self._batches_of(node_id, found)) is not None:
+            if found.error_code == ErrorCode.none and (batches := await self._batches_of(node_id, found)) is not None:
                 return batches, found.next_offset
             if found.error_code in _LACKS and found.next_offset > offsets.start:
                 next_offset = min(next_offset, found.next_offset)
@@ -172,16 +172,36 @@ class OtherCopies:
             return None
         return found
 
-    def _batches_of(self, node_id: NodeId, found: ReplicaRead) -> list[Salvaged] | None:
+    async def _batches_of(self, node_id: NodeId, found: ReplicaRead) -> list[Salvaged] | None:
         """Return None if the response is no copy of this log's records."""
-        if found.last_epoch != self._partition.log.epochs.epoch_at(found.next_offset - 1):
-            self.obstacles[node_id] = f"broker {node_id} has another leader epoch at offset {found.next_offset - 1}"
+        if not await self._has_same_history(node_id, found):
             return None
         try:
             return list(_verified(found.records))
         except CorruptMessage as error:
             self.obstacles[node_id] = f"the records of broker {node_id} were damaged on their way: {error}"
             return None
+
+    async def _has_same_history(self, node_id: NodeId, found: ReplicaRead) -> bool:
+        """Compare the leader epochs at the end of a response, or else at the first known offset.
+
+        A crash may have lost the epochs of the first segments together with their batches.
+        """
+        epochs = self._partition.log.epochs
+        known_offset = epochs.start_offset
+        if known_offset is None:
+            return True  # This log has no epoch that the copy could contradict.
+        if found.next_offset <= known_offset and found.last_epoch != NO_LEADER_EPOCH:
+            later = await self._ask(node_id, range(known_offset, known_offset + 1), is_check_only=True)
+            if later is None or later.error_code != ErrorCode.none:
+                self.obstacles.setdefault(node_id, f"broker {node_id} lacks offset {known_offset}")
+                return False
+            found = later
+        offset = found.next_offset - 1
+        if found.last_epoch != epochs.epoch_at(offset):
+            self.obstacles[node_id] = f"broker {node_id} has another leader epoch at offset {offset}"
+            return False
+        return True
 
     def only_from(self, node_id: NodeId) -> WholeCopy:
         return WholeCopy(self, node_id)
@@ -191,7 +211,7 @@ class OtherCopies:
         found = await self._ask(node_id, offsets)
         if found is not None and found.is_given_up:
             return [], found
-        batches = self._batches_of(node_id, found) if found is not None and found.error_code == ErrorCode.none else None
+        batches = await self._batches_of(node_id, found) if found is not None and found.error_code == ErrorCode.none else None
         if found is None or batches is None:
             raise RepairPostponed(self.obstacles.get(node_id, f"broker {node_id} lacks offset {offsets.start}"))
         return batches, found

@@ -67,7 +67,7 @@ NO_DAMAGE: Final = StoredDamage()
 class LogDamage:
     """What is wrong with one log. It is true if there is something to repair."""
 
-    __slots__ = ("has_no_copy", "kept_names", "lost_start", "ranges", "rebuilt", "replay_offset", "stored")
+    __slots__ = ("has_no_copy", "kept_names", "lost_start", "ranges", "rebuilt", "replay_offset", "stored", "stray_indexes")
 
     def __init__(self) -> None:
         self.ranges: tuple[DamagedRange, ...] = ()  # Sorted by their start.
@@ -79,6 +79,7 @@ class LogDamage:
         self.lost_start: range | None = None  # The only replica lacked these oldest offsets at the start.
         self.rebuilt: tuple[RebuiltFile, ...] = ()  # The start has rebuilt these. They are reported later.
         self.stored = NO_DAMAGE  # What the file has.
+        self.stray_indexes: tuple[str, ...] = ()  # The start has found these files without segments.
 
     def __bool__(self) -> bool:
         return bool(self.ranges) or self.replay_offset is not None

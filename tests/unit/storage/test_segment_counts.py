@@ -9,7 +9,7 @@ from test_manager import CLUSTER, NAME, fill, manager_in
 from raftlog.ids import NO_BROKER_EPOCH, TopicPartition
 from raftlog.storage.checkpoints import CLEAN_SHUTDOWN, CLEANED_OFFSETS, LOGS_WITHOUT_PAUSE_MAX, RECOVERY_POINTS, OffsetCheckpoints
 from raftlog.storage.files import OsFiles
-from raftlog.storage.segment_counts import lacks_segments, mark_of
+from raftlog.storage.segment_counts import first_offset_in, lacks_segments, mark_of
 
 
 def log_with(*bases, start=0, end=50):
@@ -83,6 +83,33 @@ def test_a_lost_end_does_not_hide_a_hole(tmp_path, is_clean, gap):
         await manager.close(broker_epoch=NO_BROKER_EPOCH)
 
     run(main())
+
+
+@pytest.mark.parametrize("is_lost", [False, True], ids=["deleted", "lost"])
+def test_indexes_show_a_lost_start_that_no_checkpoint_counts(tmp_path, is_lost):
+    async def start_and_crash():
+        manager = manager_in(tmp_path)
+        await manager.open(CLUSTER, 1)
+        marks = dict(manager.directories[0].holed)
+        manager.abandon()
+        return {name: first_offset_in(mark) for name, mark in marks.items()}
+
+    async def fill_and_crash():
+        manager = manager_in(tmp_path)
+        await manager.open(CLUSTER, 1)
+        await fill(manager)
+        if not is_lost:
+            manager.logs[NAME].segments.delete_oldest(1)
+        manager.abandon()
+
+    run(fill_and_crash())
+    first = tmp_path / str(NAME) / f"{0:020}.log"
+    if is_lost:
+        first.unlink()
+    expected = {NAME: 0} if is_lost else {}
+    assert run(start_and_crash()) == expected
+    assert not list(first.parent.glob(f"{first.stem}.*index"))
+    assert run(start_and_crash()) == expected
 
 
 @pytest.mark.parametrize(("log", "lacks"), [(log_with(30, 40), False), (log_with(10, 20, 40), True)])

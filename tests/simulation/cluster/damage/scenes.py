@@ -19,7 +19,7 @@ from raftlog.protocol.batches import Record, encode_batch
 from raftlog.protocol.messages import ApiKey
 from raftlog.testing.simulation import virtual_time
 from raftlog.testing.simulation.nemesis import both_ways
-from tests.simulation.cluster import standbys
+from tests.simulation.cluster import hung_disks, standbys
 from tests.simulation.cluster.checkers import Watch
 from tests.simulation.cluster.clients import REQUEST_MS_MAX, Admin, Consumer, Producer
 from tests.simulation.cluster.copies import ORDERS, PARTITIONS, CommittedConsumer, Inspector, Writer
@@ -155,6 +155,12 @@ class Scene(Run):
         struck = batches[batch]
         position = struck.position + harms.FIELDS.get(field, range(len(struck.content)))[-1]
         self._wounds.harm(node_id, name, path, Harm(harms.FLIP, range(position, position + 1), bit, field))
+
+    def _require_starts(self, offset: int) -> None:
+        logs = {node_id: self._repairs(node_id)._hosted.by_name[EVENTS].log for node_id in REPLICAS}
+        starts = {node_id: log.log_start_offset for node_id, log in logs.items()}
+        if set(starts.values()) != {offset}:
+            self._report("wrong log start", f"the replicas begin at {starts}, not at {offset}")
 
     def _report(self, checker: str, problem: str) -> None:
         self._cluster.failures.append(f"{checker}: at {self._cluster.loop.time():.3f} s {problem}")
@@ -324,6 +330,25 @@ class BadBlocksAtAStart(Scene):
         await asyncio.sleep(CHECKPOINT_S)  # Retention looks at the time indexes.
 
 
+class LostStartBeforeACheckpoint(Scene):
+    """The preferred leader is killed, and loses a first segment that its checkpoints do not count yet."""
+
+    async def _play(self) -> None:
+        await asyncio.sleep(1)  # The checkpoints now have the empty log.
+        with hung_disks.hanging(self._cluster, FIRST):
+            await self._write()
+            await self._cluster.kill(FIRST)
+        path, batches = self._segments(FIRST)[0]
+        self._wounds.harm(FIRST, EVENTS, path, Harm(harms.MISSING, range(stored.size_of(batches))))
+        await self._start(FIRST)
+        await self._lead(FIRST)
+        await self._write(1)
+        self._require_starts(0)
+        epochs = self._repairs(FIRST)._hosted.by_name[EVENTS].log.epochs
+        if epochs.start_offset != 0:
+            self._report("wrong log start", f"the leader epochs begin at {epochs.start_offset}")
+
+
 class TornSnapshots(Scene):
     """A follower loses power. The scrub must not blame its disk for what was not synced."""
 
@@ -349,9 +374,7 @@ class FalseLogStart(Scene):
         await self._lead(FIRST)
 
     async def _read_at_end(self) -> None:
-        starts = {node_id: self._repairs(node_id)._hosted.by_name[EVENTS].log.log_start_offset for node_id in REPLICAS}
-        if set(starts.values()) != {1}:
-            self._report("wrong log start", f"the replicas begin at {starts}, not at 1")
+        self._require_starts(1)
 
 
 # --- coordinators and transactions ------------------------------------------------------------------------------------
@@ -494,6 +517,7 @@ SCENES: Final[tuple[type[Scene], ...]] = (
     FalseEpochAfterACrash,
     MovedEpochStart,
     BadBlocksAtAStart,
+    LostStartBeforeACheckpoint,
     TornSnapshots,
     FalseLogStart,
     DamagedOffsets,
