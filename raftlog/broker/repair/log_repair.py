@@ -231,7 +231,8 @@ class LogRepair:
         log.damage.replace(offsets, ())
         log.damage.end_doubt()
         self._forget_replay_if_whole()
-        log.purge_count += 1  # Coordinators that have read a part of the old log begin again.
+        log.purge_count += 1  # Readers that have a part of the old log begin again.
+        self.partition.rewound()  # A standby has all of the old log, and must load the new one.
         await self.directory.forget_cleaned(self.partition.name)  # The source may be compacted less.
         self._report("repaired", offsets, f"{reason}; the log was copied from broker {source_id}")
 

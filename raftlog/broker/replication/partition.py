@@ -430,7 +430,7 @@ class Partition:
             self.on_change()
 
     def rewound(self) -> None:
-        """Records below the high watermark were truncated, as after an unclean election."""
+        """Records below the high watermark were truncated or replaced, as after an unclean election."""
         self.rewind_count += 1
         if self.on_change is not None:
             self.on_change()

@@ -37,6 +37,7 @@ SECOND: Final = 3
 THIRD: Final = 4
 REPLICAS: Final = (FIRST, SECOND, THIRD)
 EVENTS: Final = TopicPartition(TOPIC, 0)
+OFFSETS: Final = TopicPartition(GROUP_METADATA_TOPIC, 0)
 
 LOOK_EVERY_S: Final = 0.05
 CHECKPOINT_S: Final = 6.0  # Longer than the interval of checkpoints.
@@ -385,21 +386,42 @@ class DamagedOffsets(Scene):
 
     settings = (("offsets.topic.num.partitions", "1"), ("offsets.topic.segment.bytes", "1000000"))
 
-    async def _play(self) -> None:
+    async def _commit_offsets(self) -> int:
+        """Return a follower of the partition that has them."""
         cluster = self._cluster
         await cluster.nodes[1].broker.auto_topics.ensure(GROUP_METADATA_TOPIC)
-        name = TopicPartition(GROUP_METADATA_TOPIC, 0)
-        state = cluster.newest.topics[name.topic].partitions[0]
+        state = cluster.newest.topics[OFFSETS.topic].partitions[0]
         for number in range(2 * BATCHES):
             request = CommitRequest(member_id="", group_instance_id=None, generation=-1, offsets=(TopicOffset("t", number, 1, -1, ""),))
             groups = cluster.nodes[state.leader].broker.coordinators
             await groups.decide("group", lambda shard, context, request=request: shard.commit("group", request, context))
-        victim = max(set(state.replicas) - {state.leader})
+        return max(set(state.replicas) - {state.leader})
+
+    async def _play(self) -> None:
+        cluster = self._cluster
+        victim = await self._commit_offsets()
         await cluster.stop(victim)
-        self._flip(victim, "leader epoch", name=name)
+        self._flip(victim, "leader epoch", name=OFFSETS)
         await self._start(victim)
         await cluster.wait_until_whole()
         cluster.failures += await standbys.wait_until_warm(cluster)
+
+
+class ReplacedOffsets(DamagedOffsets):
+    """A follower's log is copied whole after its standby has replayed it. The copy may differ."""
+
+    async def _play(self) -> None:
+        cluster = self._cluster
+        victim = await self._commit_offsets()
+        await asyncio.sleep(ATTEMPTS_S)
+        standby = cluster.nodes[victim].broker.coordinators._standbys[OFFSETS.partition]
+        former = standby._state
+        assert former is not None
+        self._flip(victim, harms.RECORDS, name=OFFSETS)
+        await self._scrub(victim)
+        cluster.failures += await standbys.wait_until_warm(cluster)
+        if standby._state is former:
+            self._report(standbys.DIFFERS, "it still has the state of the former log")
 
 
 class LostAborts(Scene):
@@ -521,6 +543,7 @@ SCENES: Final[tuple[type[Scene], ...]] = (
     TornSnapshots,
     FalseLogStart,
     DamagedOffsets,
+    ReplacedOffsets,
     LostAborts,
     DamagedTombstone,
     OldCopy,
