@@ -19,7 +19,7 @@ from typing import Final
 from raftlog.environment import Buffer
 from raftlog.errors import CorruptMessage, MessageTooLarge
 from raftlog.ids import Offset
-from raftlog.protocol.batches import BATCH_BYTES_MIN, HEADER_BYTES, PREFIX_BYTES, READING_HEADER, BatchHeader, iterate_headers
+from raftlog.protocol.batches import BATCH_BYTES_MIN, HEADER_BYTES, PREFIX_BYTES, READING_HEADER, BatchHeader, iterate_headers, parse_header
 from raftlog.protocol.control_records import encode_skip
 from raftlog.protocol.partial_batches import place_records
 from raftlog.storage.log import Log
@@ -79,7 +79,9 @@ async def read_records(
     """
     read = log.read_checked if is_checked else log.read_cold
     batches = await read(offset, size_bytes_max=size_bytes_max, end_offset=end_offset, minimum_one_batch=minimum_one_batch)
-    if not len(batches) or has_record(batches, offset):
+    if not len(batches) and not minimum_one_batch:
+        return batches  # The response may have no room.
+    if len(batches) and has_record(batches, offset):
         return batches
     next_offset, is_record = await _skip(log, offset, end_offset, is_checked=is_checked)
     if is_record:
@@ -94,7 +96,7 @@ async def _skip(log: Log, offset: Offset, end_offset: Offset, *, is_checked: boo
     while next_offset < end_offset:
         batches = await read(next_offset, size_bytes_max=SKIPPED_BYTES, end_offset=end_offset, minimum_one_batch=True)
         if not len(batches):  # The next batch reaches beyond `end_offset`.
-            break
+            return min(await _end_of_gap(log, next_offset), end_offset), False
         for position, header in iterate_headers(batches):
             has_content = header.length > BATCH_BYTES_MIN  # A damaged count of 0 must not hide the batch.
             if has_content and (header.base_offset >= offset or await reaches(log, offset, header, memoryview(batches)[position:])):
@@ -102,6 +104,16 @@ async def _skip(log: Log, offset: Offset, end_offset: Offset, *, is_checked: boo
             next_offset = header.end_offset
         await asyncio.sleep(0)
     return next_offset, False
+
+
+async def _end_of_gap(log: Log, offset: Offset) -> Offset:
+    """Return where the next batch begins, or `offset` if that is in a batch.
+
+    After a crash, the high watermark can be older than a compaction, and so lie in a gap. The read
+    is checked, because a damaged offset looks like a gap.
+    """
+    batches = await log.read_checked(offset, size_bytes_max=1, end_offset=log.log_end_offset, minimum_one_batch=True)
+    return max(parse_header(batches).base_offset, offset) if len(batches) else offset
 
 
 async def reaches(log: Log, offset: Offset, header: BatchHeader, batch: memoryview) -> bool:

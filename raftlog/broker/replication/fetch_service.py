@@ -292,6 +292,8 @@ class FetchService:
                 if len(records) > FILTERED_AT_ONCE_BYTES_MAX:
                     return None
                 return self._fetched(partition, limits, records)._replace(records=at_once(without_empty_batches(records)))
+        elif limits.replica_id < 0 and size_bytes == 0 and _may_end_in_gap(partition, limits, target):
+            return None
         return self._fetched(partition, limits, records)
 
     def _is_intact(self, partition: Partition, target: FetchTarget, records: Buffer) -> bool:
@@ -517,6 +519,11 @@ def _may_have_empty_batches(partition: Partition, offset: Offset) -> bool:
     if "compact" not in log.config.cleanup_policy:
         return False
     return leading is None or offset < max(leading.epoch_start_offset, log.segments.active.base_offset)
+
+
+def _may_end_in_gap(partition: Partition, limits: FetchLimits, target: FetchTarget) -> bool:
+    """True if a read without a batch may have to lead the consumer through a gap of compaction."""
+    return partition.log.config.compacts and target.fetch_offset < partition.readable_end(limits)
 
 
 def _moved(partition: Partition) -> Fetched:

@@ -84,4 +84,5 @@ class DoublingReader(StrictReader):
             self.partition_bytes_max *= 2
             if self.partition_bytes_max > FETCH_BYTES << DOUBLINGS_MAX:
                 self.recorder.report(f"a reader that doubles its fetch size gives up at offset {self.position} of {self.name}")
+                self.partition_bytes_max = FETCH_BYTES  # So that the run ends.
         self.position = max(self.position, end_offset)

@@ -35,7 +35,7 @@ def compacted(chance: random.Random, *, count: int) -> Log:
 async def fetch(log: Log, offset: int, end_offset: int, *, size_bytes_max: int) -> bytes:
     """Fetch as a broker does."""
     data = log.read(offset, size_bytes_max=size_bytes_max, end_offset=end_offset, minimum_one_batch=True)
-    if data is None or (len(data) and not has_record(data, offset)):
+    if data is None or not len(data) or not has_record(data, offset):
         data = await read_records(log, offset, size_bytes_max=size_bytes_max, end_offset=end_offset, minimum_one_batch=True)
     return bytes(data)
 
@@ -73,6 +73,15 @@ def test_a_read_within_a_batch_does_not_skip_its_rest() -> None:
     data = run(fetch(log, 0, 3, size_bytes_max=100))
     assert [(header.last_offset, header.is_control) for _, header in iterate_headers(data)] == [(0, True)]
     assert run(fetch(log, 1, 3, size_bytes_max=100)) == b""
+
+
+@pytest.mark.parametrize("offset", [0, 1, 4])
+def test_a_consumer_reaches_a_high_watermark_in_a_gap(offset: int) -> None:
+    log = new_log(MemoryFiles(), cleanup_policy="compact")
+    log.append_as_follower(without_records(parse_header(batch(b"a"))))
+    log.append_as_follower(batch(b"b", base_offset=9), verified_offset=10)
+    data = run(fetch(log, offset, 5, size_bytes_max=100))
+    assert [(header.last_offset, header.is_control) for _, header in iterate_headers(data)] == [(4, True)]
 
 
 def test_other_tasks_run_while_many_batches_are_skipped(monkeypatch: pytest.MonkeyPatch) -> None:
