@@ -203,6 +203,19 @@ class TwoPlaces(Scene):
         self._flip(SECOND, harms.RECORDS, batch=3)
 
 
+class TwoBadBlocks(Scene):
+    """The only two replicas can't read different blocks of one segment. Each loses only that block."""
+
+    replicas = (FIRST, SECOND)
+
+    async def _play(self) -> None:
+        await self._write()
+        for node_id, block in ((FIRST, 1), (SECOND, 5)):
+            path, _ = self._segments(node_id)[0]
+            positions = range(block * harms.BLOCK_BYTES, (block + 1) * harms.BLOCK_BYTES)
+            self._wounds.harm(node_id, EVENTS, path, Harm(harms.UNREADABLE, positions))
+
+
 class RestartWithoutCopy(Scene):
     """The leader finds damage while the other replicas are away, and restarts. Readers must still stop there."""
 
@@ -532,6 +545,7 @@ SCENES: Final[tuple[type[Scene], ...]] = (
     FalseOffset,
     ShortenedSegment,
     TwoPlaces,
+    TwoBadBlocks,
     RestartWithoutCopy,
     DivergedSource,
     NoCopyLeft,

@@ -7,12 +7,14 @@ import contextlib
 import struct
 from collections.abc import Iterator
 from typing import Any, Final
+from unittest import mock
 
 from raftlog.broker.repair.history import ScrubHistory
 from raftlog.broker.repair.scrubber import Selection
 from raftlog.broker.replication.committed import CommittedLog
 from raftlog.ids import TopicPartition
 from raftlog.quorum.disk.sync_mark import MARK_FILE
+from raftlog.storage.damage import segment_reader
 from raftlog.storage.segment import Segment
 from tests.simulation.cluster.damage import harms, stored
 from tests.simulation.cluster.damage.wounds import Wound, Wounds
@@ -75,7 +77,13 @@ class DamageWatch:
             self._check_alarm(outcome, what["path"], what.get("name"), what["reason"])
             right(history, directory, outcome, **what)
 
-        with around(Segment, "write", write), around(CommittedLog, "read", read), around(ScrubHistory, "note_repair", note_repair):
+        with (
+            around(Segment, "write", write),
+            around(CommittedLog, "read", read),
+            around(ScrubHistory, "note_repair", note_repair),
+            # With a real disk's blocks, a node would lose more batches than a harm has struck.
+            mock.patch.object(segment_reader, "BLOCK_BYTES", harms.BLOCK_BYTES),
+        ):
             yield
 
     def _refuse_forgeries(self, content: bytes, checker: str, use: str) -> None:
