@@ -78,7 +78,9 @@ class LogStarts:
     def look(self) -> None:
         for node_id, node in self._cluster.nodes.items():
             log = node.logs.get(NAME) if node.logs is not None else None
-            if log is not None:
+            # A log that was opened without its first segments has no start yet. It serves nobody
+            # until the node has decided whether they were deleted or lost.
+            if log is not None and log.earliest_offset >= log.log_start_offset:
                 self._look_at(node_id, node, log)
 
     def _look_at(self, node_id: int, node: Node, log: Log) -> None:
