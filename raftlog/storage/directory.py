@@ -509,6 +509,10 @@ class LogDirectory(DirectoryCheckpoints):
             except StorageError as error:
                 self.fail(error)
 
+    async def flush(self, names: Iterable[TopicPartition]) -> None:
+        """See `LogManager.flush`."""
+        await self._for_each(lambda name: self._flush(self.logs.get(name)), sorted(names))
+
     async def _flush(self, log: Log | None, how: Callable[[Log], Awaitable[None]] = lambda log: log.flush()) -> None:
         if log is None:
             return

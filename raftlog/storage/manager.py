@@ -7,7 +7,7 @@ import contextlib
 import logging
 import os
 from collections import ChainMap
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping
 
 from raftlog.config.node import Settings
 from raftlog.config.topic import TopicConfig
@@ -240,6 +240,10 @@ class LogManager:
     async def checkpoint_recovery_points(self) -> None:
         """Write which logs there are, or have vanished, and how far they are on disk."""
         await self._checkpoint(LogDirectory.checkpoint_recovery_points, self.online)
+
+    async def flush(self, names: Collection[TopicPartition]) -> None:
+        """Flush these logs. After an error, their directory is offline."""
+        await asyncio.gather(*(directory.flush(names) for directory in self.online))
 
     async def checkpoint_log_starts(self) -> None:
         """Write where the logs begin."""

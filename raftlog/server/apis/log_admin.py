@@ -68,6 +68,9 @@ class LogAdminHandlers:
         if waiting:
             await _ended(waiting)
         await self._replicas.checkpoint_log_starts()
+        # The leader epochs begin at the new start. They stand in if the checkpoint is damaged.
+        outcomes = (deletion for _, deletions in topics for deletion in deletions)
+        await self._logs.flush({name for name, outcome in outcomes if not isinstance(outcome, ApiError)})
         return {
             "topics": [{"name": name, "partitions": [self._deleted(*deletion) for deletion in deletions]} for name, deletions in topics],
         }

@@ -110,6 +110,21 @@ def test_the_log_start_offset_survives_a_crash_and_failover(tmp_path: pathlib.Pa
     asyncio.run(main())
 
 
+def test_a_deletion_survives_a_crash_that_also_loses_the_checkpoint(tmp_path: pathlib.Path) -> None:
+    async def main() -> None:
+        async with brokers(tmp_path, 2) as (controller, (one, two)):
+            controller.create_topic("t", (1, 2))
+            await fill(one, 5)
+            await delete(one, ("t", 0, 3))
+            await one.kill()
+            await two.kill()
+            (tmp_path / "broker-1" / "log-start-offset-checkpoint").unlink()
+            one = await Broker(tmp_path, 1, controller).join(epoch=11)
+            assert starts(one) == [3]
+
+    asyncio.run(main())
+
+
 def test_a_replica_with_a_diverging_log_restarts_within_the_leaders_first_batch(tmp_path: pathlib.Path) -> None:
     """Its log ends within the leader's first batch, and the leader epochs that would show the divergence are deleted."""
 
