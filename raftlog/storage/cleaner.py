@@ -158,6 +158,7 @@ class LogCleaner:
             throttle=self,
             map_bytes_max=self._settings.log_cleaner_dedupe_buffer_size,
         )
+        await self._checkpoint_committed(name)
         clean_offset = await cleaning.run()
         if cleaning.has_postponed:
             self._postponed.add(log)
@@ -173,6 +174,16 @@ class LogCleaner:
             cleaning.bytes_after,
             self._environment.clock.monotonic_ms() - started_ms,
         )
+
+    async def _checkpoint_committed(self, name: TopicPartition) -> None:
+        """Bring a high watermark to disk that covers all records which the round may use.
+
+        Otherwise a start after a crash could hide the last record of a key, whose earlier records
+        are gone. A consumer that reads up to the high watermark would miss the key.
+        """
+        stable_offset = self._stable_offset(name) or 0
+        high_watermark = max(stable_offset, self._logs.high_watermarks.get(name, 0))
+        await self._logs.checkpoint_high_watermarks({name: high_watermark})
 
     async def spend(self, size_bytes: int) -> None:
         """Wait until the disk traffic is within log.cleaner.io.max.bytes.per.second."""

@@ -122,6 +122,7 @@ class LogCleaning:
 
         Raises Abandoned, RecordsDamaged, StorageError, KafkaStorageError. Segments that were replaced before stay so.
         """
+        self._check()
         self._log.segments.discard_swap()
         if self._log.flusher.recovery_point < self._dirt.end_offset:
             await self._log.flush()  # A power loss must not take the last record of a key once the ones before it are removed.

@@ -14,7 +14,8 @@ from raftlog.errors import ErrorCode
 from raftlog.network.peers import PeerUnreachable
 from raftlog.protocol.batches import Record, encode_batch
 from raftlog.protocol.compression import Compression
-from tests.simulation.cluster.clients import Client, Gone, Producer, Refused
+from raftlog.protocol.messages import ApiKey
+from tests.simulation.cluster.clients import LATEST, Client, Gone, Producer, Refused
 from tests.simulation.cluster.records import Seen, committed_in
 from tests.simulation.cluster.transactional import ABORTED_SHARE, TransactionalProducer
 
@@ -149,16 +150,21 @@ class TableReader(Client):
         """Read the table and report what is wrong. Stop after `tries_max` failed fetches; None means never."""
         acknowledged = dict(self.ledger.acknowledged)
         position, records, failures = 0, list[Seen](), 0
+        is_leader_sure = False
         while tries_max is None or failures < tries_max:
             try:
+                if not is_leader_sure:
+                    await self._require_sure_leader()
+                    is_leader_sure = True
                 end_offset, found, position = await self._fetch(position)
             except (Gone, PeerUnreachable):
                 failures += 1
+                is_leader_sure = False
                 self.forget_leader(TOPIC, 0)
                 await self.pause()
                 continue
             records += found
-            # The high watermark of a new leader may be below records that were acknowledged before.
+            # An open transaction may hide records that were acknowledged before.
             if position >= end_offset and all(position > offset for offset, _ in acknowledged.values()):
                 for problem in self.ledger.problems(acknowledged, records):
                     self.recorder.report(f"a read of {TOPIC}: {problem}")
@@ -166,6 +172,20 @@ class TableReader(Client):
             if not found:
                 failures += 1
                 await self.pause()
+
+    async def _require_sure_leader(self) -> None:
+        """Raise Gone or PeerUnreachable unless the leader knows the end of the table (KIP-207).
+
+        The fetches of a new leader may show an end below records that another replica has used for
+        compaction. So Kafka Streams and `raftlog.read` take the end from ListOffsets, too.
+        """
+        port = await self.leader_port(TOPIC, 0)
+        epoch = self.leader_epoch(TOPIC, 0)
+        partition = {"partition_index": 0, "current_leader_epoch": epoch, "timestamp": LATEST}
+        fields = {"replica_id": -1, "topics": [{"name": TOPIC, "partitions": [partition]}]}
+        found = (await self.ask(port, ApiKey.LIST_OFFSETS, fields)).topics[0].partitions[0]
+        if found.error_code != ErrorCode.none:
+            raise Refused(f"ListOffsets of {TOPIC}: {found.error_code!r}")
 
     async def _fetch(self, position: int) -> tuple[int, list[Seen], int]:
         """Return (last stable offset, records, next position). Raises Gone, PeerUnreachable."""

@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any, cast
+from unittest import mock
 
 import pytest
 from storage_helpers import T0, TOPIC_ID, ManualClock, config_of, last_end_offset, run, settings_for
@@ -115,6 +116,26 @@ def test_records_above_the_stable_offset_and_in_the_active_segment_stay(tmp_path
                 assert await world.cleaner.clean_dirtiest() is (cleaned is not None)
                 assert world.logs.cleaned_offsets.get(log.topic_partition) == cleaned
             assert [offset for offset in await offsets(log) if offset >= bases[2]] == list(range(bases[2], 60))
+
+    run(main())
+
+
+def test_a_crash_leaves_no_high_watermark_below_what_was_compacted(tmp_path: Path) -> None:
+    """Otherwise a reader that stops at the high watermark would miss keys."""
+
+    async def main() -> None:
+        world = World(tmp_path)
+        await world.logs.open("cluster", 1)
+        name = world.fill("t").topic_partition
+        await world.logs.checkpoint_high_watermarks({name: 5})
+        world.stable["t"] = 50
+        # The crash comes after the segments were replaced, and before the round is complete.
+        with mock.patch.object(world.logs, "checkpoint_cleaned"):
+            assert await world.cleaner.clean_dirtiest()
+        world.logs.abandon()
+        async with opened(tmp_path) as world:
+            assert (await offsets(world.logs.logs[name]))[0] > 5
+            assert world.logs.high_watermarks[name] == 50
 
     run(main())
 
