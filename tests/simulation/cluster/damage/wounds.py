@@ -94,6 +94,15 @@ class Wounds:
     def has_damaged(self, inode: _Inode) -> bool:
         return any(wound.inode is inode for wound in self.all)
 
+    def intact_end_of(self, inode: _Inode) -> bytes:
+        """Return the batches of a segment that follow its damage. A node may still append there."""
+        wound = next((wound for wound in self.all if wound.inode is inode), None)
+        if wound is None:
+            return bytes(inode.content)
+        if wound.harm.kind == harms.CUT or not wound.batches or not self.is_in_place(wound):
+            return b""
+        return bytes(inode.content[wound.batches[-1].end_position :])
+
     def is_compacted(self, name: TopicPartition) -> bool:
         return "compact" in self._cluster.newest.topic_configs(name.topic).get("cleanup.policy", "")
 

@@ -149,7 +149,7 @@ class TieredRun(Run):
             await admin.create_topic(topic, partitions=PARTITIONS if topic == ORDERS else 1, replicas=3, configs=configs)
         mover = Reassigner(cluster, watch.moves, self._client("mover"), partitions=[*PLACES, *BACKED_UP, METADATA])
         mover.replicas_min = 3  # Otherwise the brokers add replicas to their own topic.
-        tiers.is_damaged = self._wounds.has_damaged
+        tiers.intact_end_of = self._wounds.intact_end_of
         self._wounds.before_harm.append(tiers.look)
         watching = loop.create_task(watch.run())
         with tiers.watching():

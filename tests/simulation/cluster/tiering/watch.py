@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from itertools import chain
 from typing import Any, Final
 
 from raftlog.chaos.checking.histories import Operation
@@ -40,7 +41,8 @@ class TierWatch:
         self._retention_bytes = retention_bytes
         self.committed: defaultdict[TopicPartition, list[Batch]] = defaultdict(list)
         self.deleted: Counter[TopicPartition] = Counter()
-        self.is_damaged: Callable[[Any], bool] = lambda _inode: False  # Such a file is not read. Another replica has its batches.
+        # Damaged batches are not read. They were copied before the damage.
+        self.intact_end_of: Callable[[Any], bytes] = lambda inode: bytes(inode.content)
         self.dropped_count = 0  # Local segments whose records stayed in the log.
         self._states: dict[bytes, int] = {}
         self._doomed: dict[bytes, list[bytes]] = {}  # The objects that a segment had when its deletion began.
@@ -99,9 +101,8 @@ class TierWatch:
             return
         for segment in log.segments.from_offset(self.end_of(name)):
             inodes = (disk._names.get(segment.path()) for disk in self._disks_of(log))
-            for batch in (
-                batch for inode in inodes if inode is not None and not self.is_damaged(inode) for batch in batches_in(bytes(inode.content))
-            ):
+            contents = (self.intact_end_of(inode) for inode in inodes if inode is not None)
+            for batch in chain.from_iterable(map(batches_in, contents)):
                 if batch.start == self.end_of(name) and batch.end <= mark:
                     self.committed[name].append(batch)
                     if name == METADATA:
