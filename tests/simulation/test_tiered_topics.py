@@ -5,10 +5,12 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import random
+from typing import Any
 from unittest import mock
 
 import pytest
 
+from raftlog.broker.replication.followed_partition import FollowedPartition
 from raftlog.broker.tiering.remote_files import Source
 from raftlog.broker.tiering.tiering import UPLOADING
 from raftlog.core.coordinators.share.records import SharePartition
@@ -19,8 +21,10 @@ from raftlog.protocol.batches import Record, decode_records, encode_batch, itera
 from raftlog.protocol.messages import ApiKey
 from raftlog.testing.simulation.memory_store import StoreFault
 from raftlog.testing.simulation.virtual_time import OWNER
+from tests.simulation.cluster.checkers import LOOK_EVERY_S, Watch
 from tests.simulation.cluster.clients import EARLIEST
 from tests.simulation.cluster.logged import BROKEN
+from tests.simulation.cluster.planting import around
 from tests.simulation.cluster.share_workers import REJECT
 from tests.simulation.cluster.tiering.scenes import BATCH_BYTES, BROKER_CONFIGS, GROUP_CONFIGS, T0, TOPIC, Scene, on_stage
 from tests.unit.storage.storage_helpers import read_whole
@@ -306,6 +310,42 @@ async def test_a_new_follower_continues_after_the_next_segment_if_one_is_unusabl
     assert await scene.read(3) == scene.written[3:]
     assert [key in problem for problem in scene.cluster.failures] == [True]
     scene.cluster.failures.clear()
+
+
+@pytest.mark.parametrize("is_killed", [True, False])
+@on_stage(3)
+async def test_a_follower_is_briefly_empty_when_it_skips_the_archive(scene: Scene, is_killed: bool) -> None:
+    """Its high watermark moves back meanwhile. It is not in the ISR, and nothing is lost."""
+    await scene.create(2, 3, min_insync_replicas=1)
+    await scene.write(3)
+    await scene.until_remote(3)
+    await scene.cluster.stop(3)
+    await scene.write(6)
+    await scene.until_remote(2)
+    may_continue = asyncio.Event()
+
+    async def continue_late(right: Any, *arguments: Any) -> None:
+        await may_continue.wait()
+        await right(*arguments)
+
+    watch = Watch(scene.cluster)
+    watching = asyncio.create_task(watch.run())
+    with around(FollowedPartition, "continue_at", continue_late):
+        scene.store.set_fault(StoreFault.DOWN)  # The watch must see the old log first.
+        await scene.start(3)
+        await asyncio.sleep(2 * LOOK_EVERY_S)
+        scene.store.set_fault(None)
+        await scene.until(lambda: scene.log(3).log_end_offset == 0)
+        await asyncio.sleep(2 * LOOK_EVERY_S)
+    watching.cancel()
+    assert not watch.problems
+    assert scene.isr() == {2}
+    if is_killed:
+        await scene.cluster.kill(3)
+        await scene.start(3)
+    may_continue.set()
+    await scene.move_to(3, 2)
+    assert await scene.read() == scene.written
 
 
 @pytest.mark.parametrize("is_killed", [True, False])

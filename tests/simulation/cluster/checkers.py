@@ -85,6 +85,7 @@ class Watch:
         self._standing: list[object] = []  # The processes and their images at the last look.
         self._marks: dict[tuple[int, TopicPartition], tuple[Node, Log, int]] = {}
         self._committed: dict[tuple[TopicPartition, uuid.UUID], int] = {}  # The highest high watermark of any node.
+        self._local_starts: dict[tuple[TopicPartition, uuid.UUID], int] = {}  # The highest one.
         self._small: dict[TopicPartition, tuple[int, int]] = {}
         self._controllers: dict[int, int] = {}
         self.moves = Moves()
@@ -204,7 +205,13 @@ class Watch:
             return
         # A different Log object means that the topic was recreated, or that the replica was removed and added again.
         known, known_log, before = self._marks.get((node_id, name), (node, log, -1))
-        if known is node and known_log is log and mark < before:
+        local_start = max(start_offset, self._local_starts.get((name, topic_id), 0))
+        self._local_starts[name, topic_id] = local_start
+        # A follower whose next records are only in the archive empties its log, and then continues
+        # after them. It is out of sync, or else `_check_isr` reports it.
+        is_follower = node.broker.replicas._hosted.by_name[name].leading is None
+        is_skipping = is_follower and log.config.remote_storage_enable and before < local_start
+        if known is node and known_log is log and mark < before and not is_skipping:
             self._report("high watermark moved back", f"of {name} on node {node_id}, from {before} to {mark}")
         committed = self._committed[name, topic_id] = max(mark, self._committed.get((name, topic_id), 0))
         if cleaned_offset > committed:  # After a restart the node's own high watermark may be lower.
