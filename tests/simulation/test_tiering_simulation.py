@@ -2,12 +2,19 @@
 
 from __future__ import annotations
 
+from unittest import mock
+
 import pytest
 
+from raftlog.core.replication.follower import FollowerState
+from raftlog.ids import TopicPartition
 from tests.seeds import seeds
+from tests.simulation.cluster.damage.harms import CUT, Harm
 from tests.simulation.cluster.mutants import MUTANTS, hunt
 from tests.simulation.cluster.operating import run as operating
 from tests.simulation.cluster.tiering.run import simulate
+from tests.simulation.cluster.tiering.scenes import TOPIC, Scene, on_stage
+from tests.simulation.cluster.tiering.watch import TierWatch
 
 pytestmark = pytest.mark.usefixtures("quiet")
 
@@ -27,6 +34,17 @@ def test_both_tiers_survive_random_faults(seed: int) -> None:
 def test_both_tiers_survive_an_operator(seed: int) -> None:
     outcome = operating.simulate(seed, faults_until_s=FAULTS_UNTIL_S, is_tiered=True)
     assert not outcome.problems, f"scripts/simulate --tiered --operator --seed {seed} --seeds 1 --faults-until {FAULTS_UNTIL_S:g}"
+
+
+@on_stage(3)
+async def test_the_checker_sees_commits_that_only_a_damaged_leader_knows(scene: Scene) -> None:
+    await scene.create(2, 3)
+    tiers = TierWatch(scene.cluster, {TOPIC: -1})
+    with mock.patch.object(FollowerState, "learn_high_watermark", return_value=False):
+        await scene.write(2)
+        Harm(CUT, range(1)).do(scene.cluster.disks[2], scene.log(2).segments.active.path())
+        tiers.look()
+    assert tiers.end_of(TopicPartition(TOPIC, 0)) == 2
 
 
 @pytest.mark.long

@@ -28,6 +28,15 @@ SETTLED_S_MAX: Final = 30.0
 RECORD_BYTES_MAX: Final = 80  # With the header of its batch.
 
 
+def _committed_end(log: Log, marks: Iterable[tuple[Log, int]]) -> int:
+    """Return how far a log is committed, by the high watermarks of all replicas that agree with it.
+
+    A follower's own one lags behind, and the leader's file may be cut or gone.
+    """
+    ends = ((other, min(mark, log.log_end_offset)) for other, mark in marks)
+    return max(end for other, end in ends if other is log or log.epochs.epoch_at(end - 1) == other.epochs.epoch_at(end - 1) >= 0)
+
+
 class TierWatch:
     """`retention_bytes` names the topics, with -1 for those that keep everything. `deleted` has the offsets of DeleteRecords.
 
@@ -88,8 +97,11 @@ class TierWatch:
             await asyncio.sleep(LOOK_EVERY_S)
 
     def look(self) -> None:
-        for node_id, name, log, mark in self._replicas():
-            self._copy(name, log, mark)
+        replicas = list(self._replicas())
+        for node_id, name, log, mark in replicas:
+            if self.end_of(name) < log.log_end_offset:
+                marks = [(each, own_mark) for _, place, each, own_mark in replicas if place == name]
+                self._copy(name, log, _committed_end(log, marks))
             self._uncommitted[name] = max(self._uncommitted[name], log.log_end_offset - mark)
             if log.earliest_offset > self._starts[name]:
                 self._starts[name] = log.earliest_offset
