@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from pathlib import Path
+from typing import Any
 from unittest import mock
 
 import pytest
 
+from raftlog.broker.tiering import cuts as cuts_module
 from raftlog.broker.tiering.report import report
 from raftlog.client.errors import InvalidArgument
 from raftlog.core.coordinators.groups.shard import GroupShard
@@ -98,6 +100,33 @@ async def test_a_topic_stays_if_it_was_deleted_or_its_retention_lowered_after_th
     await asyncio.sleep(3 * INTERVAL_S)
     assert await numbers_in(restored, "work") == list(range(6))
     assert {each.topic for each in findings.partitions} == {"work", "done", "slow"}
+
+
+@on_stage()
+async def test_a_moment_has_the_leader_epochs_from_its_start_on(scene: Scene) -> None:
+    """They tell a restore which segments belong to the log, also if the start has moved since."""
+    await scene.create()
+    await scene.write(6)
+    await scene.until_remote()
+    cuts = scene.tiering().cuts
+
+    async def move_start(right: Any, recording: Any) -> None:
+        await right(recording)
+        scene.log().advance_log_start(3)
+
+    ends = []
+
+    def end_of(right: Any, cut: Any) -> Any:
+        end = right(cut)
+        if cut.copy.led.name.topic == TOPIC:
+            ends.append((cut.start_offset, end.epochs))
+        return end
+
+    with around(cuts, "_note_starts", move_start), around(cuts_module, "_end_of", end_of):
+        await scene.write(1)
+        await scene.until(lambda: ends)
+    assert scene.log().earliest_offset == 3
+    assert ends[0] == (0, ((0, 0),))
 
 
 @on_stage()

@@ -10,7 +10,7 @@ the leader changes, an Obstacle ends the recording, and the archive keeps its la
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Collection
+from collections.abc import AsyncIterator, Callable, Collection, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -25,6 +25,7 @@ from raftlog.broker.tiering.copies import Copies
 from raftlog.broker.tiering.copy import Copy
 from raftlog.broker.tiering.led import Mode, Recorded
 from raftlog.broker.tiering.tier import Tier
+from raftlog.core.log.epochs import EpochCache
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.core.tiering.moment_steps import Answer, Question, Step
 from raftlog.core.tiering.moments import Cut, MomentId
@@ -64,6 +65,7 @@ class _PendingCut:
     mode: Mode
     is_tiered: bool
     start_offset: Offset
+    start_epochs: Sequence[tuple[LeaderEpoch, Offset]]  # The log forgets them when its start moves.
     tiered_end: Offset  # Remote segments had the records below it when the start was noted.
     end: _End | None = None  # None until the step that notes it.
     is_overdue: bool = False  # DeleteRecords has waited for it in vain, and does not wait again.
@@ -215,7 +217,12 @@ class Cuts:
             is_tiered = log.config.remote_storage_enable
             led.untiered_from = None if is_tiered else (led.untiered_from or recording.id)
             recording.pending[led.partition.name] = _PendingCut(
-                copy=copy, mode=led.mode, is_tiered=is_tiered, start_offset=log.earliest_offset, tiered_end=led.tiered_end()
+                copy=copy,
+                mode=led.mode,
+                is_tiered=is_tiered,
+                start_offset=log.earliest_offset,
+                start_epochs=log.epochs.entries(),
+                tiered_end=led.tiered_end(),
             )
 
     async def _note_ends(self, recording: _Recording, is_next: Callable[[Copy], bool]) -> None:
@@ -384,8 +391,13 @@ def _end_of(cut: _PendingCut) -> _End:
             end_offset = min(end_offset, led.tiered_end())
     elif not led.is_sure or end_offset < led.leading.epoch_start_offset:
         raise Obstacle(f"the leader of {led.name} does not know yet which records are committed")
-    epochs = tuple((epoch, offset) for epoch, offset in partition.log.epochs.entries() if offset < end_offset)
-    return _End(end_offset, epochs)
+    log = partition.log
+    deleted = [(epoch, offset) for epoch, offset in cut.start_epochs if offset < log.earliest_offset]
+    epochs = EpochCache()
+    for epoch, offset in (*deleted, *log.epochs.entries()):
+        if offset < end_offset:
+            epochs.assign(epoch, offset)
+    return _End(end_offset, tuple(epochs.entries()))
 
 
 def _release(cut: _PendingCut) -> None:
