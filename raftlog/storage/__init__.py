@@ -29,6 +29,7 @@ segment_files.py, segment_checks.py     the base classes of a segment: its files
 index_checks.py         compares the index entries that are used with their batches
 steps.py, scanning.py   reads from the page cache or the disk; all batches of a file
 consumer_reads.py       reads for consumers, which need a record to move on
+undecided.py            holds back transactions whose marker may be among damaged offsets
 lending.py, file_ranges.py  large reads that are sent without a copy, and what that means for truncations
 log_identity.py         which topic a log belongs to, if its files disagree
 loading.py              opens a log, and repairs it after a crash

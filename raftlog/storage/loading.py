@@ -561,6 +561,7 @@ class Loader:
                 self._cut(place + 1, problem, offset=end_offset)
                 break
             if place < len(self.segments) - 1:
+                self._suspect_early_end(place, end_offset)
                 segment.seal()
                 if self.segments[place + 1].base_offset < self.recovery_point or self.clean_shutdown:
                     await segment.sync_all()  # An index was missing. The next flush begins at the recovery point.
@@ -569,6 +570,16 @@ class Loader:
         epochs.finish(end_offset)
         self.recovery_point = min(self.recovery_point, end_offset)
         return end_offset
+
+    def _suspect_early_end(self, place: int, end_offset: Offset) -> None:
+        """Close the gap behind a flushed segment that was read again, unless its layout has the gap.
+
+        The segment may be cut short. Then its new index of aborted transactions lacks markers.
+        """
+        next_offset = self.segments[place + 1].base_offset
+        is_flushed = self.clean_shutdown or next_offset <= self.recovery_point
+        if is_flushed and end_offset < next_offset and self.segments[place].layout is None:
+            self._suspect(place, end_offset, f"offsets {end_offset} to {next_offset - 1} are missing")
 
     async def _before_cut(self, place: int, end_offset: Offset) -> None:
         """Save what is intact behind the first bad batch, at `end_offset`. Raises Mended if no crash explains that batch."""

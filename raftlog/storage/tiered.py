@@ -10,12 +10,12 @@ takes no batches of unknown producers.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 
 from raftlog.core.log.producers import ProducerStates
 from raftlog.environment import Buffer
 from raftlog.errors import StorageError
-from raftlog.ids import LeaderEpoch, Offset
+from raftlog.ids import LeaderEpoch, Offset, ProducerId
 from raftlog.slices import in_slices
 from raftlog.storage import checkpoints
 from raftlog.storage.cutting import LogCuts
@@ -26,6 +26,24 @@ class TieredLog(LogCuts):
 
     So do those that need the producers while the log `lacks_archived_producers`.
     """
+
+    _open_at: tuple[tuple[Offset, int], Mapping[ProducerId, Offset]] | None = None
+
+    async def open_transactions_at(self, offset: Offset) -> Mapping[ProducerId, Offset] | None:
+        """Return where the transactions begin that are open at a local offset.
+
+        The last result is kept, because consumers ask again and again while they wait for a repair.
+        """
+        wanted = (offset, self.segments.changes)
+        if self._open_at is not None:
+            known, starts = self._open_at
+            if known == wanted:
+                return starts
+        producers = await self.producers_at(offset)
+        if producers is None:
+            return None
+        self._open_at = wanted, producers.transactions.starts
+        return producers.transactions.starts
 
     async def snapshot_at(self, offset: Offset) -> Buffer | None:
         """Return a snapshot of the producers as of a local offset."""

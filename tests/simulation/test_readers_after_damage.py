@@ -8,9 +8,12 @@ import pytest
 
 from raftlog.broker.repair.scrubber import Selection
 from raftlog.core.log.producers import EndMarker
+from raftlog.errors import ErrorCode
 from raftlog.ids import TopicPartition
 from raftlog.protocol.batches import HEADER_BYTES, Record, encode_batch, iterate_headers
 from raftlog.storage.damage.inspection import MISSING_REASON
+from raftlog.testing.simulation.memory_store import StoreFault
+from tests.simulation.cluster.damage.harms import CUT, MISSING, Harm
 from tests.simulation.cluster.tiering.scenes import T0, TOPIC, Scene, on_stage
 from tests.simulation.test_archived_copies import INTERVAL_S
 
@@ -105,6 +108,58 @@ async def test_transactions_keep_their_outcome_without_their_markers(scene: Scen
     assert await scene.read() == right
     await scene.move_to(2)  # This replica learns the outcomes from the batches alone.
     assert await scene.read() == right
+
+
+@pytest.mark.parametrize("is_last", [True, False])
+@on_stage(nodes=2, **{"archive.exclude.topics": TOPIC})
+async def test_a_transaction_waits_for_its_missing_marker(scene: Scene, is_last: bool) -> None:
+    """The marker's segment is gone with its index. The producer's next commit must not count."""
+    await scene.create(2, **LOCAL)
+    await write_transaction(scene, 1, b"committed")
+    await end_transaction(scene, 1, committed=True)
+    await write_transaction(scene, 1, b"aborted")
+    scene.log().roll()
+    await end_transaction(scene, 1, committed=False)
+    lost = scene.log().segments.active
+    if not is_last:
+        scene.log().roll()
+        await scene.write(1)
+    await scene.cluster.stop(2)
+    for suffix in (".log", ".txnindex"):
+        Harm(MISSING, range(0)).do(scene.cluster.disks[2], lost.path(suffix))
+    await scene.start(2)
+    await scene.until(lambda: scene.leader() == 2 and scene.log().damage.has_no_copy)
+    await write_transaction(scene, 1, b"next")
+    await end_transaction(scene, 1, committed=True)
+
+    (found,) = await scene.fetch({0: 0})
+    assert [header.base_offset for _, header in iterate_headers(bytes(found.records))] == [0, 1]
+    (found,) = await scene.fetch({0: 2})
+    assert found.error_code == ErrorCode.corrupt_message
+    scene.cluster.failures.clear()  # The node has reported the loss.
+
+
+@on_stage(nodes=2)
+async def test_an_archived_transaction_waits_for_its_missing_marker(scene: Scene) -> None:
+    await scene.create(2, remote_copy_lag_ms=-1, remote_copy_lag_bytes=-1)
+    await write_transaction(scene, 1, b"aborted")
+    await scene.write(4)
+    scene.store.set_fault(StoreFault.DOWN, only=lambda _, key: f"/{5:020d}-" in key)
+    scene.log().roll()
+    await end_transaction(scene, 1, committed=False)
+    await scene.until(lambda: scene.log().log_start_offset == 5)
+    lost = scene.log().segments.holding(5)
+    await scene.cluster.stop(2)
+    Harm(CUT, range(1)).do(scene.cluster.disks[2], lost.path())
+    Harm(MISSING, range(0)).do(scene.cluster.disks[2], lost.path(".txnindex"))
+    await scene.start(2)
+    await scene.until(lambda: scene.leader() == 2 and scene.log().damage.ranges)
+    await write_transaction(scene, 1, b"next")
+    await end_transaction(scene, 1, committed=True)
+
+    while not (found := (await scene.fetch({0: 0}))[0]).error_code:
+        assert not found.records
+    scene.cluster.failures.clear()  # The node has reported the loss.
 
 
 @pytest.mark.parametrize("first", [1, 2])

@@ -47,6 +47,7 @@ from raftlog.slices import at_once, in_slices
 from raftlog.storage import lending
 from raftlog.storage.consumer_reads import has_record, read_records, without_empty_batches
 from raftlog.storage.log import Log
+from raftlog.storage.undecided import decided_part
 
 OK: Final = ErrorCode.none
 READ_UNCOMMITTED: Final = Isolation.READ_UNCOMMITTED
@@ -298,6 +299,8 @@ class FetchService:
 
     def _is_intact(self, partition: Partition, target: FetchTarget, records: Buffer) -> bool:
         """Return True if the batches were checked now. Otherwise `_load` has to decide."""
+        if partition.log.damage.replay_offset is not None:
+            return False  # The outcome of their transactions may be unknown.
         count = partition.log.check_at_once(records, target.fetch_offset, count_max=self._checks_left)
         if count is None:
             self._checks_left = 0  # The attempt may have taken all the time.
@@ -372,6 +375,8 @@ class FetchService:
         if not limits.is_follower:
             read = partial(read_records, log, is_checked=is_checked)
         records = await read(target.fetch_offset, size_bytes_max=size_bytes_max, end_offset=end_offset, minimum_one_batch=is_first)
+        if limits.isolation is not READ_UNCOMMITTED:
+            records = await decided_part(log, records)
         sent = records
         if not limits.is_follower and _may_have_empty_batches(partition, target.fetch_offset):
             sent = await in_slices(without_empty_batches(records))

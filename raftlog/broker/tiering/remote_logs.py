@@ -277,6 +277,8 @@ class ArchivedLogs:
             if part.end_offset >= log.log_start_offset and self._known_part(partition, part.end_offset) is None:
                 if log.lacks_archived_producers:  # The local index may lack these transactions.
                     raise StoreError(f"{partition.name} has to read its producers from the archive first")
+                if log.damage.replay_offset is not None:
+                    raise StoreError(f"{partition.name} has to be repaired first")
                 return found + [(each.producer_id, each.first_offset) for each in log.segments.aborted_between(part.end_offset, end_offset)]
             part = await self._part(partition, part.end_offset)
 
