@@ -24,7 +24,7 @@ from raftlog.core.log.producers import ProducerStates
 from raftlog.environment import Clock
 from raftlog.errors import CorruptMessage, StorageError
 from raftlog.ids import NO_UUID, Offset, TopicId
-from raftlog.protocol.batches import HEADER_BYTES, BatchHeader, parse_header
+from raftlog.protocol.batches import HEADER_BYTES, MAGIC, BatchHeader, parse_header
 from raftlog.slices import in_slices
 from raftlog.storage import checkpoints, flush_marks
 from raftlog.storage.checkpoints import LEADER_EPOCHS, RebuiltFile
@@ -561,7 +561,6 @@ class Loader:
                 self._cut(place + 1, problem, offset=end_offset)
                 break
             if place < len(self.segments) - 1:
-                self._suspect_early_end(place, end_offset)
                 segment.seal()
                 if self.segments[place + 1].base_offset < self.recovery_point or self.clean_shutdown:
                     await segment.sync_all()  # An index was missing. The next flush begins at the recovery point.
@@ -570,16 +569,6 @@ class Loader:
         epochs.finish(end_offset)
         self.recovery_point = min(self.recovery_point, end_offset)
         return end_offset
-
-    def _suspect_early_end(self, place: int, end_offset: Offset) -> None:
-        """Close the gap behind a flushed segment that was read again, unless its layout has the gap.
-
-        The segment may be cut short. Then its new index of aborted transactions lacks markers.
-        """
-        next_offset = self.segments[place + 1].base_offset
-        is_flushed = self.clean_shutdown or next_offset <= self.recovery_point
-        if is_flushed and end_offset < next_offset and self.segments[place].layout is None:
-            self._suspect(place, end_offset, f"offsets {end_offset} to {next_offset - 1} are missing")
 
     async def _before_cut(self, place: int, end_offset: Offset) -> None:
         """Save what is intact behind the first bad batch, at `end_offset`. Raises Mended if no crash explains that batch."""
@@ -590,7 +579,38 @@ class Loader:
             problem = await self._mender.problem_of(segment, expected)
             if problem is not None:
                 await self._mend_and_begin_again(place, problem)
+        last = segment.last_header()
+        if may_mend and last is not None and self._is_epoch_contradicted(segment, last):
+            logger.warning("%s: cut at offset %d: the next batch has a lower epoch", self.directory, last.base_offset)
+            await self._cut_and_begin_again(place, segment.size_bytes - last.size_bytes)
         await self._mender.keep_tail(segment, expected)
+
+    def _is_epoch_contradicted(self, segment: Segment, last: BatchHeader) -> bool:
+        """True if only `last` vouches for its epoch, and the batch that follows it has a lower one.
+
+        Either of the two may be damaged. With a false epoch, this log would win an election against
+        longer ones.
+        """
+        if self.clean_shutdown or last.base_offset < self.recovery_point:
+            return False
+        if last.base_offset not in self._unconfirmed_epoch_starts():
+            return False
+        rest = segment.file.read_at(segment.size_bytes, HEADER_BYTES)
+        if len(rest) < HEADER_BYTES:
+            return False
+        following = parse_header(rest)
+        is_next = following.magic == MAGIC and following.base_offset == last.end_offset  # Zeros are not.
+        return is_next and following.leader_epoch < last.leader_epoch
+
+    async def _cut_and_begin_again(self, place: int, position: int) -> NoReturn:
+        """Cut a segment before an intact batch that can't be believed, and keep its bytes aside."""
+        segment = self.segments[place]
+        segment.size_bytes = position
+        await self._mender.keep_tail(segment, self._expected(place))
+        segment.file.truncate(position)
+        segment.file.sync()
+        self.mended.add(segment.base_offset)
+        raise Mended
 
     async def _check_last_offset(self, place: int) -> None:
         """Raise Mended if the last batch of a recovered segment follows a gap, and nothing vouches for its offset.
@@ -611,12 +631,7 @@ class Loader:
             return
 
         logger.warning("%s: cut at offset %d: the last batch follows a gap", self.directory, gap.start_offset)
-        segment.size_bytes = gap.position
-        await self._mender.keep_tail(segment, expected)
-        segment.file.truncate(gap.position)
-        segment.file.sync()
-        self.mended.add(segment.base_offset)
-        raise Mended
+        await self._cut_and_begin_again(place, gap.position)
 
     async def _check_last_epoch(self, place: int) -> None:
         """Raise Mended if the last batch was on disk with another epoch. No later batch contradicts it."""

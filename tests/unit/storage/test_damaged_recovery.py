@@ -91,6 +91,17 @@ def test_an_epoch_that_was_not_flushed_can_be_corrected(offset: int, false_start
     assert log.damage.covers(range(offset, offset + 1))
 
 
+def test_a_log_does_not_end_in_an_epoch_that_the_next_batch_contradicts() -> None:
+    files = MemoryFiles()
+    written(files, flushed_count=1).abandon()
+    flip_epoch(files, 1)
+    log = open_log(files, recovery_point=1, high_watermark=1)
+    assert log.epochs.entries() == EPOCHS[:1]
+    assert log.log_end_offset == 1
+    (kept_name,) = log.damage.kept_names
+    assert len(files.read(f"{DIRECTORY}/{kept_name}")) == 4 * SIZE
+
+
 @pytest.mark.parametrize("is_index_missing", [False, True])
 def test_a_start_that_reads_producers_from_a_cut_segment_asks_for_a_replay(is_index_missing: bool) -> None:
     files = MemoryFiles()
