@@ -237,9 +237,43 @@ async def test_no_moment_that_was_under_way_during_the_preview_stays_without_its
                 selection = Selection(at=moment.time_ms, verifies=True)
                 survey = await survey_of(scene, objects, tmp_path, selection)
                 assert (survey.losses, survey.damaged_moments) == ([], []), order
-    assert (young_keys <= objects.keys()) == (change != "deleted")
+    assert (young_keys <= objects.keys()) == (change == "written")
     is_announced = "the newest moment" in preview.lines[-1]
     assert is_announced == (before.key not in objects)
+
+
+@on_stage(archive_history_ms=3_600_000)
+async def test_deleted_records_of_a_copy_that_no_moment_has_leave_a_full_store(
+    scene: Scene,
+    tmp_path: Path,
+) -> None:
+    """The newest head no longer names their pieces."""
+    await until_archived(scene)
+    is_released = asyncio.Event()
+
+    async def slow(right, *arguments):
+        await is_released.wait()
+        await right(*arguments)
+
+    with around(Recorder, "_write", slow):
+        await scene.create(**PLAIN)
+        await scene.write(6)
+        await asyncio.sleep(SETTLED_S)
+        await scene.delete_records(6)
+        await scene.write(2)
+        await asyncio.sleep(SETTLED_S)
+        with full(scene):
+            preview = await answer(scene, FREEABLE)
+            assert any("records of events-0" in line for line in preview.lines)
+            await free(scene, f"{FREE} {preview.preview_id}")
+            assert not [each for each in scene.store.objects.values() if scene.written[0][1] in each]
+            backup = await backup_of(scene)
+            assert (records_of(backup), backup.losses) == (scene.written[6:], [])
+            is_released.set()
+            await until_archived(scene)
+    await free(scene, f"{FREE_MOMENTS} {preview.preview_id}")
+    survey = await survey_of(scene, dict(scene.store.objects), tmp_path, Selection(verifies=True))
+    assert (survey.losses, survey.damaged_moments) == ([], [])
 
 
 @on_stage(archive_history_ms=3_600_000)

@@ -36,7 +36,7 @@ from raftlog.broker.tiering.led import Led
 from raftlog.broker.tiering.previews import Shown
 from raftlog.broker.tiering.removals import SEGMENTS_PER_STEP, Removals
 from raftlog.core.tiering import records, state
-from raftlog.core.tiering.copies import COPIES, HEAD, Listing, Stamp, copy_key, head_stamps
+from raftlog.core.tiering.copies import COPIES, HEAD, Listing, Piece, Stamp, copy_key, head_stamps
 from raftlog.core.tiering.moments import MomentId
 from raftlog.core.tiering.objects import key_of, topic_of
 from raftlog.core.tiering.segments import RemoteName, RemoteSegment, SegmentState
@@ -254,12 +254,17 @@ class Freeing:
         # A broker that has started on a full store has not read its head yet.
         kept = newest = led.head or await get_head(self._archive.store, led.name, stamps[0])
         needless: set[Stamp] = set()
+        pieces = list(newest.pieces)
         if (first_head := history.first_needed_head(led.name, newest.stamp)) is not None:
             if first_head != newest.stamp:
                 kept = await get_head(self._archive.store, led.name, first_head)
             named = {*kept.named(), *newest.named()}
             needless = {stamp for stamp, _ in listing if stamp < first_head} - named
-        deleted = [piece for piece in (*kept.pieces, *newest.pieces) if piece.end_offset <= start_offset]
+            pieces += kept.pieces
+        else:
+            # All heads stay, and only the older ones name the records that were deleted earlier.
+            pieces += await self._pieces_of(led, [each for each in stamps if each < newest.stamp])
+        deleted = [piece for piece in pieces if piece.end_offset <= start_offset]
         needless |= {piece.stamp for piece in deleted}
         if shown is not None:
             needless &= shown.stamps.get(led.name, set())
@@ -281,6 +286,14 @@ class Freeing:
                 is_allowed=partial(_is_sure, led),
             )
         ]
+
+    async def _pieces_of(self, led: Led, stamps: Sequence[Stamp]) -> set[Piece]:
+        """Return the pieces of those heads that can be read."""
+        pieces: set[Piece] = set()
+        for stamp in stamps:
+            with suppress(ObjectDamaged, ObjectMissing):
+                pieces.update((await get_head(self._archive.store, led.name, stamp)).pieces)
+        return pieces
 
     # --- Deleting ---
 
