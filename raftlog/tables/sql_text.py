@@ -22,10 +22,13 @@ HEADER_MACRO: Final = f"""
     )[-1], (headers, name) as headers[name]
 """
 HEADER_CALL: Final = re.compile(rf"{HEADER_FUNCTION}\(([^,]+), ('(?:[^']|'')*')\)")
+INTEGERS: Final = [sign + size for sign in ("", "u") for size in ("tinyint", "smallint", "integer", "bigint")]
+TO_HUGEINT: Final = ", ".join(f"(number {kind}) as number::hugeint" for kind in INTEGERS)
 # These casts are macros, so that the names of a result's columns can be restored.
-CAST_MACROS: Final = """
+# Only integers become hugeint, because another column with the same name may have fractions.
+CAST_MACROS: Final = f"""
     create macro raftlog_double(number) as number::double;
-    create macro raftlog_hugeint(number) as number::hugeint
+    create macro raftlog_hugeint{TO_HUGEINT}, (number) as number
 """
 CAST_CALL: Final = re.compile(r"""raftlog_(?:double|hugeint)\(((?:"[^"]*"|[^()"])*)\)""")
 INDEX: Final = re.compile(r"'\s*[+-]?[0-9]+(\.[0-9]*)?\s*'")  # DuckDB takes such a string for a place in the list.

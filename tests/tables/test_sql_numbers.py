@@ -230,3 +230,9 @@ def test_equal_plain_numbers_are_one_group_unless_they_are_cast(topic_with: Topi
     assert sql(f"select count(*) from {topic} group by value order by value")[0] == [2, 1]
     found, _ = sql(f"select distinct value::varchar from {topic} order by 1")
     assert found == ["1.1", "1.10", "2"]
+
+
+def test_widening_an_integer_rounds_no_fraction(topic_with: TopicWith, tmp_path: Path) -> None:
+    topic = topic_with(*objects("x", None, LONG_MAX))
+    assert sql(f"select c * 2, x * x from (select x, coalesce(x, 0.5) c from {topic})")[0][0] == 1
+    assert sql(f"select f.x * 2, t.x * t.x from {topic} t, {file_with(tmp_path, [1.5])} f")[0] == [3, 3]
