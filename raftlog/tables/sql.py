@@ -271,9 +271,10 @@ def _views_of_files(database: Any, text: str, tables: Tables, topics: Sequence[s
 def _add_operands(rows: Any, file: str, uses: ColumnUses, widened: Sequence[Operand], operands: Operands) -> None:
     """Find the columns of a file that may overflow, and their largest values."""
     kinds = {"BIGINT": pa.int64(), "HUGEINT": pa.decimal128(38, 0)}
-    columns = zip(rows.columns, map(str, rows.types), strict=True)
+    columns = list(zip(rows.columns, map(str, rows.types), strict=True))
     schema = pa.schema([(name, kinds[kind]) for name, kind in columns if kind in kinds])
-    operands.choose(file, schema, uses, widened)
+    hugeints = [name for name, kind in columns if kind == "HUGEINT"]
+    operands.choose(file, schema, uses, widened, hugeints=hugeints)
     if names := operands.columns_of(file):
         for batch in rows.project(", ".join(map(sql_text.quoted_name, names))).to_arrow_reader(RESULT_ROWS):
             operands.add(file, batch)

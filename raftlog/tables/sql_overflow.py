@@ -45,7 +45,7 @@ class Operand:
     type: Type
     largest: Decimal = Decimal(0)
     record: str = ""  # It says where that value is.
-    is_hugeint: bool = False  # This attempt has widened it already.
+    is_hugeint: bool = False  # It has this type in a file, or this attempt has widened it.
 
     @property
     def name(self) -> str:
@@ -61,7 +61,7 @@ class Operand:
 
     @property
     def is_wide_decimal(self) -> bool:
-        return bool(types.is_decimal(self.type) and self.type.precision > NARROW_DIGITS_MAX)
+        return not self.is_hugeint and bool(types.is_decimal(self.type) and self.type.precision > NARROW_DIGITS_MAX)
 
     @property
     def digits(self) -> int:
@@ -114,8 +114,8 @@ class Operands:
     def __bool__(self) -> bool:
         return bool(self._all)
 
-    def choose(self, topic: str, schema: pa.Schema, uses: ColumnUses, widened: Sequence[Operand]) -> None:
-        """Take the columns of one topic."""
+    def choose(self, topic: str, schema: pa.Schema, uses: ColumnUses, widened: Sequence[Operand], *, hugeints: Sequence[str] = ()) -> None:
+        """Take the columns of one topic. Arrow has no type for the `hugeints`, so they look like decimals."""
         wider_types = {(operand.topic, operand.name): operand.wider_type for operand in widened}
         fields = [field for field in schema if field.name == KEY or field.name not in OF_RECORD]
         for place, kind in simple_types(pa.struct(fields)):
@@ -123,7 +123,7 @@ class Operands:
             wider_type = wider_types.get((topic, operand.name))
             if not is_number(kind) or wider_type == "double":
                 continue
-            operand.is_hugeint = wider_type == "hugeint"
+            operand.is_hugeint = wider_type == "hugeint" or place[0] in hugeints
             may_overflow = operand.is_wide_decimal or uses.is_in_arithmetic(operand.name)
             if may_overflow and uses.starts_in_expressions(operand.name, topic):
                 self._all.append(operand)

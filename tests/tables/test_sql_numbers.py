@@ -236,3 +236,10 @@ def test_widening_an_integer_rounds_no_fraction(topic_with: TopicWith, tmp_path:
     topic = topic_with(*objects("x", None, LONG_MAX))
     assert sql(f"select c * 2, x * x from (select x, coalesce(x, 0.5) c from {topic})")[0][0] == 1
     assert sql(f"select f.x * 2, t.x * t.x from {topic} t, {file_with(tmp_path, [1.5])} f")[0] == [3, 3]
+
+
+def test_long_ids_of_a_file_are_not_blamed_for_another_overflow(topic_with: TopicWith, tmp_path: Path) -> None:
+    topic = topic_with(*objects("y", LONG_MAX))
+    ids = file_with(tmp_path, [2**64, 2**64 + 1])
+    assert sql(f"select x - 1, y * y from {topic}, {ids} where x = {2**64 + 1}")[0] == [2**64]
+    assert float(sql(f"select max(x * x) from {ids}")[0][0]) == pytest.approx(2**128)
