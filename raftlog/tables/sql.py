@@ -32,7 +32,7 @@ from .columns import UNDECODED, distinct
 from .conditions import cut_for
 from .confinement import check_node, confine
 from .declared import wanted_by_topic
-from .duckdb_types import check_exportable, with_json
+from .duckdb_types import check_exportable, with_bignums_as_text, with_json
 from .query_thread import QueryThread
 from .scan import count_of
 from .sql_csv import csv_views
@@ -169,7 +169,7 @@ def _attempt(
                 database.register(topic.name, TopicDataset(table, scans, is_latest=topic.name in latest))
                 scans.is_sampled |= count_of(topic.offsets) > request.sample
                 scans.operands.choose(topic.name, table.schema, tables.uses, widened)
-            result = thread.compute(lambda: database.sql(text))
+            result = thread.compute(lambda: with_bignums_as_text(database.sql(text)))
             check_exportable(result)
             sql_types = result.types
             rows = thread.compute(lambda: result.to_arrow_reader(RESULT_ROWS))

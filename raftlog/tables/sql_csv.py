@@ -77,17 +77,16 @@ def _with_numbers(database: Any, copy: Copy, file: str, words: Set[str], uses: T
     casts = []
     for column, found in zip(rows.columns, map(str, rows.types), strict=True):
         name = quoted_name(column)
-        is_too_long = found == "BIGNUM"  # DuckDB can't export these integers.
-        if not is_too_long and (found != "VARCHAR" or column not in copy.number_columns):
+        if found != "VARCHAR" or column not in copy.number_columns:
             continue
         kind = None
         if column.lower() in uses.numbers:
             kind = _number_type(database, copy.query, file, column, warn)
-        if kind is None and (column.lower() in words or uses.has_unnamed):
-            problem = "more than 38 digits" if is_too_long else "cells that are not plain numbers"
+        if kind is not None:
+            casts.append(f"try_cast({name} as {kind}) as {name}")
+        elif column.lower() in words or uses.has_unnamed:
             fix = f"try_cast({name} as double) converts the plain ones"
-            warn(f"{file}: {column} has {problem}, so its numbers are compared as text; {fix}")
-        casts.append(f"try_cast({name}::varchar as {kind or 'varchar'}) as {name}")
+            warn(f"{file}: {column} has cells that are not plain numbers, so its numbers are compared as text; {fix}")
     if not casts:
         return copy.query
     return f"select * replace ({', '.join(casts)}) from ({copy.query})"
@@ -116,7 +115,7 @@ def _number_type(database: Any, rows: str, file: str, column: str, warn: Callabl
             count(*) filter (is_odd),
             min(place) filter (is_odd),
             arg_min(cell, place) filter (is_odd)
-        from (select row_number() over () as place, {name}::varchar as cell, try_cast({name}::varchar as double) is null as is_odd from ({rows}))
+        from (select row_number() over () as place, {name} as cell, try_cast({name} as double) is null as is_odd from ({rows}))
         where cell is not null
     """
     ((has_codes, is_whole, is_bigint, is_hugeint, has_other_text, odd_number, odd_count, first_row, first_cell),) = database.execute(
