@@ -18,7 +18,6 @@ NUMBER_FUNCTION: Final = re.compile(
 )
 ARITHMETIC: Final = re.compile(r"[-+*]|abs|stddev\w*|var_\w+|variance")  # These may overflow.
 SAME_VALUE: Final = ("nullif", "ifnull", "trim")
-CHOICES: Final = ("OPERATOR_COALESCE", "CASE_EXPR")  # These have the value of one of their operands.
 BY_SECOND_ARGUMENT: Final = ("arg_min", "arg_max", "argmin", "argmax", "min_by", "max_by")
 ANY_TYPE_FUNCTIONS: Final = ("count", "typeof", "first", "last", "any_value", "list", "lag", "lead", *BY_SECOND_ARGUMENT)
 BY_SIZE: Final = re.compile(r"COMPARE_(LESSTHAN|GREATERTHAN|BETWEEN|NOT_BETWEEN)\w*")
@@ -53,19 +52,22 @@ class ColumnUses:
 
     def __init__(self, topics: Iterable[str]) -> None:
         self._topics = {topic.lower() for topic in topics}
+        self._compared: set[Reference] = set()  # These include the results of CASE.
         self._as_numbers: set[Reference] = set()
         self._as_text: set[Reference] = set()
         self._in_arithmetic: set[str] = set()
         self._has_unnamed = False
         self._originals: defaultdict[str, set[str]] = defaultdict(set)  # By their aliases.
+        self._choices: defaultdict[str, set[str]] = defaultdict(set)  # By aliases that may have their values.
         self._inputs: defaultdict[str, set[str]] = defaultdict(set)  # By the aliases of their results.
         self._tables: defaultdict[str, set[str]] = defaultdict(set)  # By their aliases.
         self._references: dict[int, Reference] = {}  # By their starts in the text.
         self._bare_starts: set[int] = set()
 
     def of_table(self, table: str) -> TableUses:
-        compared = self._names(self._as_numbers, table)
-        numbers = compared - self._names(self._as_text, table)
+        """The uses of a CASE, or of the alias of an expression, cause warnings but change no type."""
+        compared = _followed(set(self._names(self._compared, table)), self._choices)
+        numbers = self._names(self._as_numbers, table) - self._names(self._as_text, table)
         return TableUses(compared=compared, numbers=numbers, has_unnamed=self._has_unnamed)
 
     def is_in_arithmetic(self, name: str) -> bool:
@@ -84,7 +86,7 @@ class ColumnUses:
         """Take each node of the query, in any order."""
         self._add_names(node)
         self._add_starts(node)
-        self._as_numbers.update(_references_of(_sorted_by(node)))
+        self._add_compared(list(_sorted_by(node)))
         self._has_unnamed |= _hides_names(node)
         operands = _operands_of(node)
         function = _function_of(node)
@@ -92,13 +94,17 @@ class ColumnUses:
         if ARITHMETIC.fullmatch(function):
             self._in_arithmetic.update(_names_within(operands))
         if function in BY_SECOND_ARGUMENT:
-            self._as_numbers.update(_references_of(operands[1:2]))
+            self._add_compared(operands[1:2])
         elif any(map(_is_word, operands)) or node.get("class") == "CAST":
             self._as_text.update(_references_of(operands))
         elif NUMBER_FUNCTION.fullmatch(function) or is_comparison:
-            self._as_numbers.update(_references_of(operands))
+            self._add_compared(operands)
         elif function and function not in ANY_TYPE_FUNCTIONS:
             self._as_text.update(_references_of(operands))
+
+    def _add_compared(self, expressions: list[Node]) -> None:
+        self._compared.update(_references_of(expressions, through_case=True))
+        self._as_numbers.update(_references_of(expressions))
 
     def _add_names(self, node: Node) -> None:
         alias = str(node.get("alias") or "").lower()
@@ -107,7 +113,9 @@ class ColumnUses:
             if table in self._topics:  # Another table may be a query of any topic.
                 self._tables[alias or table].add(table)
         elif alias:
-            self._originals[alias].update(each.name for each in _references_of([node]))
+            if node.get("class") == "COLUMN_REF":
+                self._originals[alias].add(_reference_of(node).name)
+            self._choices[alias].update(each.name for each in _references_of([node], through_case=True))
             self._inputs[alias].update(_names_within([node]))
 
     def _add_starts(self, node: Node) -> None:
@@ -190,14 +198,15 @@ def _reference_of(column: Node) -> Reference:
     return Reference(outer[0] if outer else "", name)
 
 
-def _references_of(expressions: Iterable[Node]) -> list[Reference]:
+def _references_of(expressions: Iterable[Node], *, through_case: bool = False) -> list[Reference]:
     """Return the columns whose values these expressions have, also through `coalesce` and its like."""
+    choices = ("OPERATOR_COALESCE", "CASE_EXPR") if through_case else ("OPERATOR_COALESCE",)
     found = []
     for expression in expressions:
         if expression.get("class") == "COLUMN_REF":
             found.append(_reference_of(expression))
-        elif expression.get("type") in CHOICES or _function_of(expression) in SAME_VALUE:
-            found += _references_of(_operands_of(expression))
+        elif expression.get("type") in choices or _function_of(expression) in SAME_VALUE:
+            found += _references_of(_operands_of(expression), through_case=through_case)
     return found
 
 

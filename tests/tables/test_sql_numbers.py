@@ -178,7 +178,6 @@ def test_comparing_unnamed_columns_gets_a_warning(query: str, prices: str, tmp_p
     [
         "select price from {0} union select price from {0} order by 1 desc",
         "select max(b) from (select a b from (select price a from {}))",
-        "select case when zip is not null then price end p from {} order by p desc",
     ],
 )
 def test_a_column_is_followed_through_a_query(query: str, prices: str, tmp_path: Path) -> None:
@@ -245,3 +244,14 @@ def test_long_ids_of_a_file_are_not_blamed_for_another_overflow(topic_with: Topi
     ids = file_with(tmp_path, [2**64, 2**64 + 1])
     assert sql(f"select x - 1, y * y from {topic}, {ids} where x = {2**64 + 1}")[0] == [2**64]
     assert float(sql(f"select max(x * x) from {ids}")[0][0]) == pytest.approx(2**128)
+
+
+def test_the_use_of_an_expression_changes_no_type(prices: str, tmp_path: Path) -> None:
+    query = f"select case when zip is not null then price end p from {prices} order by p"
+    assert "price has numbers in strings" in sql(query)[1]
+    file = file_with(tmp_path, [9, 100, "n/a"])
+    assert sql(f"select sqrt(case when x > 10 then x else 0 end) from {file}")[0] == [0, 10, 0]
+    assert sql(f"select c::int from (select coalesce(x, 0) c from {file} where x > 10)")[0] == [100]
+    found, warning = sql(f"select coalesce(x, id::varchar) c from {file} order by c")
+    assert found == ["100", "9", "n/a"]
+    assert "compared as text" in warning
