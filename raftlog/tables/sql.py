@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import math
 import os
 import re
 import tempfile
@@ -12,7 +11,6 @@ from contextlib import ExitStack, closing, contextmanager
 from dataclasses import replace
 from datetime import datetime
 from functools import cache
-from itertools import chain, islice
 from pathlib import Path
 from threading import Lock
 from typing import Any, Final, NamedTuple
@@ -36,7 +34,7 @@ from .duckdb_types import check_exportable, with_bignums_as_text, with_json
 from .query_thread import QueryThread
 from .scan import count_of
 from .sql_csv import csv_views
-from .sql_overflow import HELD_BYTES_MAX, OVERFLOW, Operand, Operands, Overflow, spooled, warning_of
+from .sql_overflow import HELD_BYTES_MAX, OVERFLOW, Operand, Operands, Overflow, held, spooled, warning_of
 from .sql_uses import ColumnUses
 from .table import Cut, Misfits, TopicTable, progress_of
 
@@ -189,13 +187,12 @@ def _attempt(
 
         # A query can run again only while the caller has none of its rows.
         batches = computed()
-        if spill and scans.operands:
-            size_bytes_max = math.inf if scans.operands.has_wide_decimals else HELD_BYTES_MAX
-            path = Path(spill, "result.arrows")
+        if spill and scans.operands.has_wide_decimals:
             with scans.own_errors():
-                batches = stack.enter_context(spooled(schema, batches, path, size_bytes_max=size_bytes_max))
+                batches = stack.enter_context(spooled(schema, batches, Path(spill, "result.arrows")))
         elif scans.operands:
-            batches = chain(list(islice(batches, 1)), batches)
+            holds_many = bool(spill) and scans.operands.may_widen
+            batches = held(batches, size_bytes_max=HELD_BYTES_MAX if holds_many else 0)
         yield pa.RecordBatchReader.from_batches(schema, batches)
 
 

@@ -31,7 +31,7 @@ OVERFLOW: Final = re.compile(
     r"|Conversion Error: (Could not cast|Casting) value .* DECIMAL\("
 )
 OF_HUGEINT: Final = re.compile(r"INT128|HUGEINT")
-HELD_BYTES_MAX: Final = 64 * 2**20  # So much of a result waits in a file, in case a later row overflows.
+HELD_BYTES_MAX: Final = 64 * 2**20  # So much of a result waits in memory, in case a later row overflows.
 # DuckDB stores a decimal with more digits in its widest type, and has none to compare it in.
 NARROW_DIGITS_MAX: Final = 18
 
@@ -111,6 +111,10 @@ class Operands:
     def has_wide_decimals(self) -> bool:
         return any(operand.is_wide_decimal for operand in self._all)
 
+    @property
+    def may_widen(self) -> bool:
+        return any(operand.may_widen for operand in self._all)
+
     def __bool__(self) -> bool:
         return bool(self._all)
 
@@ -151,13 +155,23 @@ def warning_of(operand: Operand) -> str:
     return f"{operand}; so it computes with the type {operand.wider_type}, which {effect}"
 
 
+def held(batches: Iterator[pa.RecordBatch], *, size_bytes_max: int) -> Iterator[pa.RecordBatch]:
+    """Compute at least one batch now, and more until they have this size. Return them, and then the rest."""
+    first = []
+    size_bytes = 0
+    for batch in batches:
+        first.append(batch)
+        size_bytes += batch.get_total_buffer_size()
+        if size_bytes >= size_bytes_max:
+            break
+    return chain(first, batches)
+
+
 @contextmanager
-def spooled(schema: pa.Schema, batches: Iterator[pa.RecordBatch], path: Path, *, size_bytes_max: float) -> Iterator[Iterator[pa.RecordBatch]]:
-    """Compute the first batches now, into a file of about this size. Return them, and then the rest."""
+def spooled(schema: pa.Schema, batches: Iterator[pa.RecordBatch], path: Path) -> Iterator[Iterator[pa.RecordBatch]]:
+    """Compute all batches now, and return them from a file."""
     with pa.OSFile(str(path), "wb") as file, pa.ipc.new_stream(file, schema) as writer:
         for batch in batches:
             writer.write_batch(batch)
-            if file.tell() >= size_bytes_max:
-                break
     with pa.OSFile(str(path)) as file:
-        yield chain(pa.ipc.open_stream(file), batches)
+        yield iter(pa.ipc.open_stream(file))

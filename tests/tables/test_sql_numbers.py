@@ -255,3 +255,12 @@ def test_the_use_of_an_expression_changes_no_type(prices: str, tmp_path: Path) -
     found, warning = sql(f"select coalesce(x, id::varchar) c from {file} order by c")
     assert found == ["100", "9", "n/a"]
     assert "compared as text" in warning
+
+
+def test_computing_with_integers_needs_no_temporary_file(topic_with: TopicWith, monkeypatch: pytest.MonkeyPatch) -> None:
+    def full_disk(*arguments: Any) -> None:
+        raise OSError("No space left on device")
+
+    topic = topic_with(*objects("x", 1, 2))
+    monkeypatch.setattr("pyarrow.OSFile", full_disk)
+    assert sql(f"select x + 1 from {topic}")[0] == [2, 3]
