@@ -255,7 +255,9 @@ class Loader:
         try:
             probe.stat()
             await probe.load_indexes()
-            return any(header.last_offset >= offset for header, _ in probe.batches_from(offset))
+            if not any(header.last_offset >= offset for header, _ in probe.batches_from(offset)):
+                return False
+            return await self._mender.reaches(probe, offset)  # No CRC covers that offset.
         except (StorageError, CorruptMessage):
             return False
         finally:
@@ -627,7 +629,7 @@ class Loader:
         problem = await self._mender.problem_of(segment, expected)
         if problem is not None and (expected.is_closed or gap.start_offset < self.recovery_point):
             await self._mend_and_begin_again(place, problem)
-        if gap.start_offset < self.recovery_point:
+        if self.recovered_offset <= self.recovery_point:
             return
 
         logger.warning("%s: cut at offset %d: the last batch follows a gap", self.directory, gap.start_offset)

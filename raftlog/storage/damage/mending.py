@@ -65,6 +65,21 @@ class Mender:
                     break
         return reader.read_error
 
+    async def reaches(self, segment: Segment, offset: Offset) -> bool:
+        """True if the segment has `offset` or a later one, after wrong offsets are corrected."""
+        expected = ExpectedSegment(
+            base_offset=segment.base_offset,
+            end_offset=offset,
+            size_bytes=segment.size_bytes,
+            epochs=EpochCache(),
+            is_end_known=False,
+        )
+        with closing(SegmentReader.open(self.directory.files, segment.path())) as reader:
+            async for piece in salvage(reader, expected, ends_early=True):
+                if isinstance(piece, Salvaged) and piece.header.last_offset >= offset:
+                    return True
+        return False
+
     async def has_false_offset(self, segment: Segment, expected: ExpectedSegment) -> bool:
         """True if the batch behind the segment's end is intact, and only its offset or that of the last one is wrong.
 

@@ -14,7 +14,8 @@ from raftlog.testing.simulation.memory_files import MemoryFiles
 DIRECTORY = "/data/flights-3"
 FIRST = f"{DIRECTORY}/00000000000000000000"
 SIZE = len(idempotent(0))
-EPOCH_END = 16  # The leader epoch ends at this byte of a batch.
+OFFSET_END = 8  # The base offset ends at this byte of a batch.
+EPOCH_END = 16
 EPOCHS = [(2, 0), (3, 3)]
 
 
@@ -30,10 +31,14 @@ def written(files: MemoryFiles, *, flushed_count: int = 7) -> Log:
     return log
 
 
-def flip_epoch(files: MemoryFiles, offset: int) -> None:
+def flip(files: MemoryFiles, position: int, *, bit: int) -> None:
     content = bytearray(files.read(f"{FIRST}.log"))
-    content[offset * SIZE + EPOCH_END - 1] ^= 1
+    content[position] ^= 1 << bit
     files.replace(f"{FIRST}.log", bytes(content))
+
+
+def flip_epoch(files: MemoryFiles, offset: int) -> None:
+    flip(files, offset * SIZE + EPOCH_END - 1, bit=0)
 
 
 def cut_after(files: MemoryFiles, batch_count: int) -> None:
@@ -113,6 +118,18 @@ def test_a_start_that_reads_producers_from_a_cut_segment_asks_for_a_replay(is_in
     log = open_log(files, recovery_point=7, clean_shutdown=True)
     assert log.damage.covers(range(2, 5))
     assert log.damage.replay_offset == 0
+
+
+@pytest.mark.parametrize(("next_segment", "end_offset"), [("empty", 5), ("missing", 4)])
+def test_a_false_offset_does_not_become_the_end_of_the_log(next_segment: str, end_offset: int) -> None:
+    files = MemoryFiles()
+    written(files).abandon()
+    flip(files, 4 * SIZE + OFFSET_END - 1, bit=7)
+    second = f"{DIRECTORY}/00000000000000000005.log"
+    files.remove(second)
+    if next_segment == "empty":
+        files.replace(second, b"")
+    assert open_log(files, recovery_point=7).log_end_offset == end_offset
 
 
 def opened_with_unnoticed_cut() -> Log:
