@@ -11,7 +11,7 @@ from msgspec import UNSET
 
 from raftlog.environment import Buffer
 from raftlog.errors import CorruptMessage, StorageError
-from raftlog.ids import Offset
+from raftlog.ids import NO_LEADER_EPOCH, Offset
 from raftlog.protocol.batches import HEADER_BYTES, BatchHeader, iterate_headers, parse_header, size_at
 from raftlog.storage import checked_json, checkpoints, index_checks
 from raftlog.storage.indexes import (
@@ -292,10 +292,13 @@ class Segment(CheckedSegment):
                 if header.base_offset < next_offset or header.last_offset - self.base_offset > RELATIVE_OFFSET_MAX:
                     on_batches(found[:count])
                     return f"offset {header.base_offset} where {next_offset} or more is expected"
-                if header.leader_epoch < epoch:  # It was truncated before the crash.
+                # A placeholder for deleted offsets has no epoch, because the log has forgotten it.
+                is_older = header.leader_epoch < epoch and header.leader_epoch != NO_LEADER_EPOCH
+                if is_older:  # It was truncated before the crash.
                     on_batches(found[:count])
                     return f"leader epoch {header.leader_epoch} after {epoch} at offset {header.base_offset}"
-                next_offset, epoch = header.end_offset, header.leader_epoch
+                next_offset = header.end_offset
+                epoch = max(epoch, header.leader_epoch)
                 self.note_times(header)
                 self.has_empty_batches |= not header.record_count
                 self.added(last_offset=header.last_offset, max_timestamp_ms=header.max_timestamp_ms, size_bytes=header.size_bytes)

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import pytest
-from storage_helpers import TOPIC_ID, append, idempotent, new_log, open_log, run
+from storage_helpers import TOPIC_ID, ManualClock, append, idempotent, new_log, open_log, run
 
 from raftlog.errors import RecordsDamaged
+from raftlog.ids import NO_LEADER_EPOCH
 from raftlog.protocol.batches import parse_header
 from raftlog.storage import checkpoints
 from raftlog.storage.log import Log
+from raftlog.storage.repairs import Replacement, SegmentRepairs
 from raftlog.testing.simulation.memory_files import MemoryFiles
 
 DIRECTORY = "/data/flights-3"
@@ -130,6 +132,25 @@ def test_a_false_offset_does_not_become_the_end_of_the_log(next_segment: str, en
     if next_segment == "empty":
         files.replace(second, b"")
     assert open_log(files, recovery_point=7).log_end_offset == end_offset
+
+
+def test_a_placeholder_for_deleted_offsets_does_not_end_the_log() -> None:
+    async def no_copies(offsets: range):
+        if offsets:
+            yield offsets
+
+    files = MemoryFiles()
+    log = written(files)
+    log.advance_log_start(2)
+    flip(files, 2 * SIZE - 1, bit=0)
+    repairs = SegmentRepairs(log, files, ManualClock())
+    run(repairs.replace(log.segments.holding(0), Replacement(copies=no_copies)))
+    assert parse_header(files.read(f"{FIRST}.log"), SIZE).leader_epoch == NO_LEADER_EPOCH
+    log.abandon()
+
+    log = open_log(files, recovery_point=5, log_start_offset=2)
+    assert log.log_end_offset == 7
+    assert log.epochs.entries() == [(2, 2), (3, 3)]
 
 
 def opened_with_unnoticed_cut() -> Log:
