@@ -310,7 +310,10 @@ class Watch:
             return
         end_offset = min(ends.values())
         is_tiered = self._latest.topic_configs(name.topic).get("remote.storage.enable") == "true"  # Then each replica has its own local start.
-        start_offset = max(log.log_start_offset for log in logs.values()) if is_tiered else 0
+        start_offset = max(log.log_start_offset for log in logs.values())
+        if not is_tiered:
+            # A leader that has missed a deletion keeps the records until the request is repeated.
+            start_offset = min(start_offset, self._cluster.requested_starts.get(name, 0))
         contents = {node_id: await _read_all(log, end_offset, start_offset) for node_id, log in logs.items()}
         if len(set(contents.values())) > 1:
             sizes = {node_id: len(content) for node_id, content in contents.items()}

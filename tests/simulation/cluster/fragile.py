@@ -16,6 +16,7 @@ from raftlog.core.metadata.features import MIN_ISR_CONFIG
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.environment import Environment
 from raftlog.errors import StorageError
+from raftlog.ids import TopicPartition
 from raftlog.network.connection_budget import ConnectionBudget
 from raftlog.server.node import Node
 from raftlog.testing.simulation.cluster import LOOK_EVERY_S, SimulatedCluster
@@ -89,6 +90,8 @@ class FragileCluster(SimulatedCluster):
         With `machines`, the nodes take turns on so many machines, and have no racks.
         """
         super().__init__(**shape)
+        # A client has asked to delete the records below these offsets, and does not repeat that.
+        self.requested_starts: dict[TopicPartition, int] = {}
         self._machines = machines
         self._has_second_disks = has_second_disks
         self.failed_directories: dict[int, str] = {}  # One of the node's log directories, which can't be used. The others work.

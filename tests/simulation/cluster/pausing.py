@@ -117,6 +117,9 @@ class PausingProducer(Producer):
         """Pause until no running node remembers this producer. Its records may be deleted, too."""
         if self._may_delete and self.chance.random() < 0.5:
             topics = [{"name": TOPIC, "partitions": [{"partition_index": self.partition, "offset": self._next_offset}]}]
+            name = TopicPartition(TOPIC, self.partition)
+            requested = self._cluster.requested_starts
+            requested[name] = max(requested.get(name, 0), self._next_offset)
             try:
                 await self.ask(await self.leader_port(TOPIC, self.partition), ApiKey.DELETE_RECORDS, {"topics": topics, "timeout": REQUEST_MS_MAX})
             except (Gone, PeerUnreachable):
