@@ -175,3 +175,5 @@ async def _ended(waiting: Collection[asyncio.Future[Offset]]) -> None:
         for future in waiting:
             future.cancel()
         raise
+    for future in waiting:
+        future.exception()  # Otherwise asyncio logs the error if the client disconnects later.

@@ -110,6 +110,35 @@ def test_the_log_start_offset_survives_a_crash_and_failover(tmp_path: pathlib.Pa
     asyncio.run(main())
 
 
+def test_a_client_that_leaves_after_a_failed_deletion_causes_no_logged_error(
+    tmp_path: pathlib.Path,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def main() -> None:
+        async with brokers(tmp_path, 2) as (controller, (one, two)):
+            unhandled: list[str] = []
+            loop = asyncio.get_running_loop()
+            loop.set_exception_handler(lambda _, context: unhandled.append(context["message"]))
+            controller.create_topic("t", (1, 2))
+            await fill(one, 5)
+
+            async def disconnect() -> None:
+                raise asyncio.CancelledError
+
+            monkeypatch.setattr(one.manager, "checkpoint_log_starts", disconnect)
+            request = asyncio.create_task(delete(one, ("t", 0, 3)))
+            await asyncio.sleep(0)  # The request now waits for the follower.
+            controller.change(0, leader=2)
+            await asyncio.wait([request])
+            assert request.cancelled()
+            del request
+            await until(lambda: two.manager.is_leader(T0))
+            gc.collect()
+            assert not unhandled
+
+    asyncio.run(main())
+
+
 def test_a_deletion_survives_a_crash_that_also_loses_the_checkpoint(tmp_path: pathlib.Path) -> None:
     async def main() -> None:
         async with brokers(tmp_path, 2) as (controller, (one, two)):
