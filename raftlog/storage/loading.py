@@ -595,7 +595,8 @@ class Loader:
         """
         if self.clean_shutdown or last.base_offset < self.recovery_point:
             return False
-        if last.base_offset not in self._unconfirmed_epoch_starts():
+        entry = (last.leader_epoch, last.base_offset)
+        if entry not in self.epochs.entries() or entry in self.stored_epochs.entries():
             return False
         rest = segment.file.read_at(segment.size_bytes, HEADER_BYTES)
         if len(rest) < HEADER_BYTES:

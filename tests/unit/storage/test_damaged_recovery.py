@@ -109,6 +109,17 @@ def test_a_log_does_not_end_in_an_epoch_that_the_next_batch_contradicts() -> Non
     assert len(files.read(f"{DIRECTORY}/{kept_name}")) == 4 * SIZE
 
 
+def test_a_log_does_not_keep_a_first_epoch_that_the_next_batch_contradicts() -> None:
+    files = MemoryFiles()
+    written(files, flushed_count=0).abandon()
+    flip_epoch(files, 0)
+    log = open_log(files)
+    assert log.epochs.entries() == []
+    assert log.log_end_offset == 0
+    (kept_name,) = log.damage.kept_names
+    assert len(files.read(f"{DIRECTORY}/{kept_name}")) == 5 * SIZE
+
+
 @pytest.mark.parametrize("is_index_missing", [False, True])
 def test_a_start_that_reads_producers_from_a_cut_segment_asks_for_a_replay(is_index_missing: bool) -> None:
     files = MemoryFiles()
