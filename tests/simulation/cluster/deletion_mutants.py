@@ -9,15 +9,16 @@ from unittest import mock
 
 import msgspec
 
+from raftlog.broker.replication.fetch_service import FetchService
 from raftlog.broker.replication.followed_partition import FollowedPartition
 from raftlog.broker.replication.partition import Partition
-from raftlog.broker.replication.reads import FetchTarget
+from raftlog.broker.replication.reads import FetchLimits
 from raftlog.broker.replication.replicas import ReplicaManager
 from raftlog.core.coordinators.groups.offsets import Offsets
 from raftlog.core.coordinators.groups.records import OffsetKey
 from raftlog.core.coordinators.groups.shard import GroupShard
 from raftlog.core.replication.leader import LeaderState
-from raftlog.ids import NO_LEADER_EPOCH, Offset
+from raftlog.ids import Offset
 from raftlog.storage.directory import LogDirectory
 from raftlog.storage.log import Log
 from tests.simulation.cluster.planting import around, mutant
@@ -85,19 +86,17 @@ def deletion_of_one_more() -> Any:
 
 @mutant("consumers can read deleted records until their segment is removed")
 def deleted_records_served() -> Any:
-    def wrong(right: Any, self: Partition, target: FetchTarget, *args: Any, **kwargs: Any) -> Any:
-        if target.last_fetched_epoch != NO_LEADER_EPOCH:
-            return right(self, target, *args, **kwargs)
-        start_offset, self.log.log_start_offset = self.log.log_start_offset, self.log.segments.bases[0]
+    def wrong(right: Any, self: FetchService, partition: Partition, limits: FetchLimits, *args: Any) -> Any:
+        log = partition.log
+        starts = (log.earliest_offset, log.log_start_offset)
+        if not limits.is_follower:
+            log.earliest_offset = log.log_start_offset = log.segments.bases[0]
         try:
-            return right(self, target, *args, **kwargs)
+            return right(self, partition, limits, *args)
         finally:
-            self.log.log_start_offset = start_offset
+            log.earliest_offset, log.log_start_offset = starts
 
-    stack = contextlib.ExitStack()
-    for name in ("check_fetch", "read"):
-        stack.enter_context(around(Partition, name, wrong))
-    return stack
+    return around(FetchService, "_read", wrong)
 
 
 @mutant("OffsetDelete writes no tombstone")
