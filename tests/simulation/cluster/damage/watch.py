@@ -161,7 +161,8 @@ class DamageWatch:
             # Nobody looks for records that were deleted.
             if any(batch.is_placeholder and batch.end_offset > start_offset for batch in batches) and name not in self._wounds.given_up:
                 yield f"{path} has a placeholder"
-            has_gap = end_offset not in (None, base_offset) or not stored.is_dense(batches, base_offset)
+            follows_gap = end_offset not in (None, base_offset) and base_offset > start_offset
+            has_gap = follows_gap or not stored.is_dense(batches, base_offset)
             if has_gap and not self._wounds.is_compacted(name):
                 yield f"{path} has a gap, or follows one"
             end_offset = batches[-1].end_offset if batches else base_offset
