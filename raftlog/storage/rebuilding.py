@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterable
 
 from raftlog.core.log.placeholders import is_missing
 from raftlog.core.log.producers import ProducerStates
@@ -111,6 +111,21 @@ class LogRebuilds(LogReads):
         self.epochs.truncate_from_start(self.earliest_offset)
         reason = f"the batch at offset {header.base_offset} has leader epoch {epoch} elsewhere"
         self.suspect(header.base_offset, reason, is_confirmed=True)
+
+    def add_lost_epochs(self, headers: Iterable[BatchHeader]) -> None:
+        """Note the epochs that begin in copies of lost batches.
+
+        Flush the log before the batches are stored. Otherwise their epochs would count as damaged.
+        """
+        for header in headers:
+            if header.leader_epoch <= self.epochs.epoch_at(header.last_offset):
+                continue
+            entries = self.epochs.entries()
+            self.epochs.assign(header.leader_epoch, header.base_offset)
+            for epoch, start_offset in entries:
+                if epoch > header.leader_epoch:
+                    self.epochs.assign(epoch, start_offset)
+        self.epochs.truncate_from_start(self.earliest_offset)
 
     # --- the files of the log ---
 

@@ -1,7 +1,8 @@
 """Gets intact, committed batches of one partition from its other replicas and from the archive.
 
 A copy counts only if it has the same topic id, and the same leader epoch at the last offset that it
-sends. Logs that agree in the epoch of an offset have had the same records up to there.
+sends, or at a later one. Logs that agree in the epoch of an offset
+have had the same records up to there.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from raftlog.core.log.placeholders import is_missing, stands_for_damage
 from raftlog.core.tiering.copies import Head
 from raftlog.environment import Buffer
 from raftlog.errors import CorruptMessage, ErrorCode, OffsetOutOfRange, RaftlogError
-from raftlog.ids import NO_LEADER_EPOCH, NodeId, Offset
+from raftlog.ids import NodeId, Offset
 from raftlog.protocol.batches import verify
 from raftlog.storage.damage.inspection import has_known_epoch
 from raftlog.storage.damage.salvage import BATCH_BYTES_MAX, Salvaged
@@ -174,34 +175,37 @@ class OtherCopies:
 
     async def _batches_of(self, node_id: NodeId, found: ReplicaRead) -> list[Salvaged] | None:
         """Return None if the response is no copy of this log's records."""
-        if not await self._has_same_history(node_id, found):
-            return None
         try:
-            return list(_verified(found.records))
+            batches = list(_verified(found.records))
         except CorruptMessage as error:
             self.obstacles[node_id] = f"the records of broker {node_id} were damaged on their way: {error}"
             return None
-
-    async def _has_same_history(self, node_id: NodeId, found: ReplicaRead) -> bool:
-        """Compare the leader epochs at the end of a response, or else at the first known offset.
-
-        A crash may have lost the epochs of the first segments together with their batches.
-        """
-        epochs = self._partition.log.epochs
-        known_offset = epochs.start_offset
-        if known_offset is None:
-            return True  # This log has no epoch that the copy could contradict.
-        if found.next_offset <= known_offset and found.last_epoch != NO_LEADER_EPOCH:
-            later = await self._ask(node_id, range(known_offset, known_offset + 1), is_check_only=True)
-            if later is None or later.error_code != ErrorCode.none:
-                self.obstacles.setdefault(node_id, f"broker {node_id} lacks offset {known_offset}")
-                return False
-            found = later
+        log = self._partition.log
         offset = found.next_offset - 1
-        if found.last_epoch != epochs.epoch_at(offset):
-            self.obstacles[node_id] = f"broker {node_id} has another leader epoch at offset {offset}"
+        own_epoch = log.epochs.epoch_at(offset)
+        if found.last_epoch == own_epoch:
+            return batches
+        # After a crash, a log lacks the unflushed epochs that began in the batches it has lost.
+        if found.last_epoch > own_epoch and await self._agrees_after(node_id, offset):
+            log.add_lost_epochs(batch.header for batch in batches)
+            await log.flush()
+            return batches
+        self.obstacles.setdefault(node_id, f"broker {node_id} has another leader epoch at offset {offset}")
+        return None
+
+    async def _agrees_after(self, node_id: NodeId, offset: Offset) -> bool:
+        """True if a replica has the next epoch of this log at the same place, and so the same past."""
+        log = self._partition.log
+        if not len(log.epochs):
+            return True  # This log has no epoch that the copy could contradict.
+        starts = log.epochs.starts_between(offset, log.log_end_offset)
+        if not starts:
             return False
-        return True
+        later = await self._ask(node_id, range(starts[0], starts[0] + 1), is_check_only=True)
+        if later is None or later.error_code != ErrorCode.none or later.next_offset <= starts[0]:
+            return False
+        is_still_here = self._partition.log is log and later.next_offset <= log.log_end_offset
+        return is_still_here and later.last_epoch == log.epochs.epoch_at(later.next_offset - 1)
 
     def only_from(self, node_id: NodeId) -> WholeCopy:
         return WholeCopy(self, node_id)

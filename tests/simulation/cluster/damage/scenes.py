@@ -331,6 +331,23 @@ class MovedEpochStart(Scene):
             self._report("damage not healed", "the false epoch waits for a scrub")
 
 
+class LostEpochStart(Scene):
+    """A follower has lost the batch that began epoch 1, and also the file of its leader epochs."""
+
+    async def _play(self) -> None:
+        await self._write(3)
+        await self._cluster.stop(FIRST)
+        await self._write(3)
+        await self._start(FIRST)
+        await self._cluster.wait_until_whole()
+        await self._cluster.stop(THIRD)
+        path, batches = self._segments(THIRD)[0]
+        lost = range(batches[3].position, batches[3].end_position)
+        self._wounds.harm(THIRD, EVENTS, path, Harm(harms.ZEROS, lost))
+        [path] = (path for path in stored.files_of(self._cluster.disks[THIRD], EVENTS) if "leader-epoch" in path)
+        self._wounds.harm(THIRD, EVENTS, path, Harm(harms.MISSING, range(1)))
+
+
 class BadBlocksAtAStart(Scene):
     """After a crash, no segment of a follower can be read completely, and neither can its time indexes."""
 
@@ -552,6 +569,7 @@ SCENES: Final[tuple[type[Scene], ...]] = (
     DamageBeforeACrash,
     FalseEpochAfterACrash,
     MovedEpochStart,
+    LostEpochStart,
     BadBlocksAtAStart,
     LostStartBeforeACheckpoint,
     TornSnapshots,
