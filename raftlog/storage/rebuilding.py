@@ -41,8 +41,10 @@ class LogRebuilds(LogReads):
             yield RebuiltFile(segment.path(INDEX_SUFFIX), "the offset index or the time index did not match the segment")
         if found.are_epochs_wrong and await self.rebuild_epochs():
             yield RebuiltFile(self._directory.file(checkpoints.LEADER_EPOCHS), "it did not match the batches")
-        if segment.is_removed or segment.has_stale_index_files:
+        if segment.is_removed:
             return
+        if segment.has_stale_index_files:  # An idle log may not be flushed for a long time.
+            segment.write_indexes()
         for suffix in (ABORTED_INDEX_SUFFIX, CHECKSUMS_SUFFIX):
             if not segment.is_stored_as_known(suffix):
                 segment.adopt_aborted(segment.aborted)
