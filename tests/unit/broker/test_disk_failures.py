@@ -27,7 +27,7 @@ def test_a_failed_background_flush_is_reported_at_once(tmp_path: pathlib.Path, m
             controller.create_topic("t", (1,))
             controller.configure("t", "flush.ms", "1")
 
-            async def refuse(_end_offset: int) -> None:
+            async def refuse(_end_offset: int, **_options: Any) -> None:
                 raise StorageError("can't sync /data/t-0: input/output error")
 
             monkeypatch.setattr(broker.log().flusher, "flush", refuse)
