@@ -31,7 +31,7 @@ OVERFLOW: Final = re.compile(
     r"|Conversion Error: (Could not cast|Casting) value .* DECIMAL\("
 )
 OF_HUGEINT: Final = re.compile(r"INT128|HUGEINT")
-HELD_BYTES_MAX: Final = 64 * 2**20  # So much of a result waits in memory, in case a later row overflows.
+HELD_BYTES_MAX: Final = 2 * 2**20  # So much of a result waits in memory, in case a later row overflows.
 # DuckDB stores a decimal with more digits in its widest type, and has none to compare it in.
 NARROW_DIGITS_MAX: Final = 18
 

@@ -7,9 +7,11 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+import pyarrow as pa
 import pytest
 
 from raftlog import Admin
+from raftlog.tables.sql_overflow import HELD_BYTES_MAX, held
 from tests.in_process import run_here
 from tests.tables.test_read import avro_file, read
 from tests.tables.test_types import decimal, objects, sql
@@ -264,3 +266,11 @@ def test_computing_with_integers_needs_no_temporary_file(topic_with: TopicWith, 
     topic = topic_with(*objects("x", 1, 2))
     monkeypatch.setattr("pyarrow.OSFile", full_disk)
     assert sql(f"select x + 1 from {topic}")[0] == [2, 3]
+
+
+def test_only_a_few_megabytes_of_a_result_are_held_back() -> None:
+    batch = pa.record_batch({"x": range(8192)})
+    batches = iter([batch] * 1000)
+    held(batches, size_bytes_max=HELD_BYTES_MAX)
+    held_count = 1000 - len(list(batches))
+    assert held_count * batch.nbytes <= 4 * 2**20
