@@ -83,24 +83,24 @@ def query(
     """
     warn = cache(warn)  # Each attempt has the same warnings.
     request = Request(text, registry, sample, latest, types, is_one_of_several, confined_bytes)
-    widened: dict[tuple[str, str], Operand] = {}  # By table and name.
+    widened: list[Operand] = []
     overflows: list[Overflow] = []
     with ExitStack() as stack:
         while True:
             try:
-                rows = stack.enter_context(_attempt(client, request, list(widened.values()), Scans(client, warn, progress), check))
+                rows = stack.enter_context(_attempt(client, request, widened, Scans(client, warn, progress), check))
                 break
             except Overflow as overflow:
                 overflows.append(overflow)
                 operand = overflow.operand
                 if operand is None or not operand.may_widen or len(overflows) == ATTEMPTS_MAX or _reads_pipe(request):
                     raise overflows[0] from None
-                widened[operand.topic, operand.name] = operand
+                widened.append(operand)
             except InvalidArgument:
                 if not overflows:
                     raise
                 raise overflows[0] from None  # A function does not take the wider type.
-        for operand in widened.values():
+        for operand in widened:
             warn(warning_of(operand))
         yield rows
 
@@ -267,11 +267,9 @@ def _views_of_files(database: Any, text: str, tables: Tables, topics: Sequence[s
 
 def _add_operands(rows: Any, file: str, uses: ColumnUses, widened: Sequence[Operand], operands: Operands) -> None:
     """Find the columns of a file that may overflow, and their largest values."""
-    kinds = {"BIGINT": pa.int64(), "HUGEINT": pa.decimal128(38, 0)}
-    columns = list(zip(rows.columns, map(str, rows.types), strict=True))
-    schema = pa.schema([(name, kinds[kind]) for name, kind in columns if kind in kinds])
-    hugeints = [name for name, kind in columns if kind == "HUGEINT"]
-    operands.choose(file, schema, uses, widened, hugeints=hugeints)
+    columns = zip(rows.columns, map(str, rows.types), strict=True)
+    schema = pa.schema([(name, pa.int64()) for name, kind in columns if kind == "BIGINT"])
+    operands.choose(file, schema, uses, widened)
     if names := operands.columns_of(file):
         for batch in rows.project(", ".join(map(sql_text.quoted_name, names))).to_arrow_reader(RESULT_ROWS):
             operands.add(file, batch)

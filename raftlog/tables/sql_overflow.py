@@ -30,7 +30,7 @@ OVERFLOW: Final = re.compile(
     r"Out of Range Error: (Overflow|Needed scale|\w+ is out of range)"
     r"|Conversion Error: (Could not cast|Casting) value .* DECIMAL\("
 )
-OF_HUGEINT: Final = re.compile(r"INT128|HUGEINT")
+OF_INTEGERS: Final = re.compile(r"\bU?INT[0-9]+\b|Overflow on abs")
 HELD_BYTES_MAX: Final = 2 * 2**20  # So much of a result waits in memory, in case a later row overflows.
 # DuckDB stores a decimal with more digits in its widest type, and has none to compare it in.
 NARROW_DIGITS_MAX: Final = 18
@@ -45,7 +45,6 @@ class Operand:
     type: Type
     largest: Decimal = Decimal(0)
     record: str = ""  # It says where that value is.
-    is_hugeint: bool = False  # It has this type in a file, or this attempt has widened it.
 
     @property
     def name(self) -> str:
@@ -57,11 +56,12 @@ class Operand:
 
     @property
     def wider_type(self) -> str:
-        return "hugeint" if types.is_integer(self.type) and not self.is_hugeint else "double"
+        """An integer never becomes a double, which would change `//`, `=` and its text."""
+        return "hugeint" if types.is_integer(self.type) else "double"
 
     @property
     def is_wide_decimal(self) -> bool:
-        return not self.is_hugeint and bool(types.is_decimal(self.type) and self.type.precision > NARROW_DIGITS_MAX)
+        return bool(types.is_decimal(self.type) and self.type.precision > NARROW_DIGITS_MAX)
 
     @property
     def digits(self) -> int:
@@ -118,16 +118,14 @@ class Operands:
     def __bool__(self) -> bool:
         return bool(self._all)
 
-    def choose(self, topic: str, schema: pa.Schema, uses: ColumnUses, widened: Sequence[Operand], *, hugeints: Sequence[str] = ()) -> None:
-        """Take the columns of one topic. Arrow has no type for the `hugeints`, so they look like decimals."""
-        wider_types = {(operand.topic, operand.name): operand.wider_type for operand in widened}
+    def choose(self, topic: str, schema: pa.Schema, uses: ColumnUses, widened: Sequence[Operand]) -> None:
+        """Take the columns of one topic."""
+        done = {(operand.topic, operand.name) for operand in widened}
         fields = [field for field in schema if field.name == KEY or field.name not in OF_RECORD]
         for place, kind in simple_types(pa.struct(fields)):
             operand = Operand(topic, place, kind)
-            wider_type = wider_types.get((topic, operand.name))
-            if not is_number(kind) or wider_type == "double":
+            if not is_number(kind) or (topic, operand.name) in done:
                 continue
-            operand.is_hugeint = wider_type == "hugeint" or place[0] in hugeints
             may_overflow = operand.is_wide_decimal or uses.is_in_arithmetic(operand.name)
             if may_overflow and uses.starts_in_expressions(operand.name, topic):
                 self._all.append(operand)
@@ -145,7 +143,9 @@ class Operands:
 
         A double comes last, because it has no wider type, and most operations take any.
         """
-        suspects = [each for each in self._all if not each.is_hugeint or OF_HUGEINT.search(reason)]
+        suspects = self._all
+        if OF_INTEGERS.search(reason):
+            suspects = [each for each in suspects if types.is_integer(each.type)]
         exact = [operand for operand in suspects if operand.may_widen]
         return max(exact or suspects, key=lambda operand: operand.digits, default=None)
 

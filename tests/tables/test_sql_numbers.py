@@ -60,10 +60,9 @@ def test_the_largest_long_is_multiplied_exactly(topic_with: TopicWith) -> None:
     topic = topic_with(*objects("x", 3, LONG_MAX))
     assert sql(f"select x * x from {topic}")[0] == [9, LONG_MAX**2]
     assert sql(f"select m * m from (select max(x) m from {topic})")[0] == [LONG_MAX**2]
-    (small, large), warning = sql(f"select x * x * x from {topic}")
-    assert (small, float(large)) == (27, pytest.approx(LONG_MAX**3))
-    assert "offset 1; so it computes with the type double" in warning
-    assert "hugeint" not in warning
+    assert sql(f"select x // 2, x * x from {topic}")[0] == [1, LONG_MAX // 2]
+    error = refusal(f"select x // 2, x * x * x from {topic}", status=1)
+    assert "offset 1; write x::double" in error
 
 
 def test_two_extreme_integers_stay_exact(topic_with: TopicWith) -> None:
@@ -245,7 +244,11 @@ def test_long_ids_of_a_file_are_not_blamed_for_another_overflow(topic_with: Topi
     topic = topic_with(*objects("y", LONG_MAX))
     ids = file_with(tmp_path, [2**64, 2**64 + 1])
     assert sql(f"select x - 1, y * y from {topic}, {ids} where x = {2**64 + 1}")[0] == [2**64]
-    assert float(sql(f"select max(x * x) from {ids}")[0][0]) == pytest.approx(2**128)
+
+
+def test_long_ids_of_a_topic_are_not_blamed_for_another_overflow(topic_with: TopicWith) -> None:
+    topic = topic_with(*(json.dumps({"x": x, "y": LONG_MAX}) for x in (2**64, 2**64 + 1)))
+    assert sql(f"select x, y * y from {topic} where x = {2**64 + 1}")[0] == [2**64 + 1]
 
 
 def test_the_use_of_an_expression_changes_no_type(prices: str, tmp_path: Path) -> None:
