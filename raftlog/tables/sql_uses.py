@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
+from pathlib import PurePath
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from raftlog.records.declared_types import ITEM, Place
@@ -78,7 +79,7 @@ class ColumnUses:
         return [start for start, reference in self._references.items() if start not in self._bare_starts and name in self._names([reference], table)]
 
     def _names(self, references: Iterable[Reference], table: str) -> frozenset[str]:
-        """Leave out the columns that the query takes from other topics."""
+        """Leave out the columns that the query takes from other topics and files."""
         own = {table.lower()}
         return _followed({each.name for each in references if own <= self._tables.get(each.table, own)}, self._originals)
 
@@ -112,6 +113,8 @@ class ColumnUses:
             table = node["table_name"].lower()
             if table in self._topics:  # Another table may be a query of any topic.
                 self._tables[alias or table].add(table)
+            elif "." in table:  # This is a file, and DuckDB names it without its suffixes.
+                self._tables[alias or PurePath(table).name.partition(".")[0]].add(table)
         elif alias:
             if node.get("class") == "COLUMN_REF":
                 self._originals[alias].add(_reference_of(node).name)

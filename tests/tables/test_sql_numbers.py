@@ -277,3 +277,10 @@ def test_only_a_few_megabytes_of_a_result_are_held_back() -> None:
     held(batches, size_bytes_max=HELD_BYTES_MAX)
     held_count = 1000 - len(list(batches))
     assert held_count * batch.nbytes <= 4 * 2**20
+
+
+def test_widening_a_decimal_leaves_its_namesake_in_a_file(topic_with: TopicWith, tmp_path: Path) -> None:
+    topic = topic_with(*objects("x", HUGE))
+    file = file_with(tmp_path, [2**53, 2**53 + 1])
+    for tables in (f"{topic} t, {file}", f"{topic} t, {file} a"):
+        assert sql(f"select a.x - 1, t.x * t.x from {tables}")[0] == [2**53 - 1, 2**53]
