@@ -68,7 +68,18 @@ def csv_views(database: Any, names: Iterable[str], words: Set[str], uses: Column
             database.execute(f"create schema {schema}").fetchall()
             query = _with_numbers(database, copy, name, words, uses.of_table(name), warn)
             database.execute(f"create view {views[name]} as {query}").fetchall()
+            _warn_of_bignums(database.sql(f"from {views[name]}"), name, uses, warn)
     return views
+
+
+def _warn_of_bignums(rows: Any, file: str, uses: ColumnUses, warn: Callable[[str], None]) -> None:
+    """DuckDB converts a BIGNUM to a double for most arithmetic, also in the rows with small values."""
+    for column, kind in zip(rows.columns, map(str, rows.types), strict=True):
+        if kind == "BIGNUM" and uses.starts_in_expressions(column.lower(), file):
+            warn(
+                f"{file}: {column} has more than 38 digits, so only comparisons, sums and differences "
+                "are exact; other arithmetic takes it as a double, which keeps 15"
+            )
 
 
 def _with_numbers(database: Any, copy: Copy, file: str, words: Set[str], uses: TableUses, warn: Callable[[str], None]) -> str:

@@ -222,6 +222,7 @@ def test_long_integers_of_a_file_are_not_rounded_silently(tmp_path: Path) -> Non
     assert sql(f"select x from {extreme}")[0] == ["9", str(10**40), "100"]
     assert sql(f"select x, x from {extreme} order by x") == (["9", "100", str(10**40)], "")
     assert sql(f"select sum(x) from {extreme} where x = 9 or x > {10**40 - 1}")[0] == [str(10**40 + 9)]
+    assert "other arithmetic takes it as a double" in sql(f"select x % 2 from {extreme}")[1]
     found, warning = sql(f"select max(x) from {file_with(tmp_path, [9, 10**40, 'n/a'])}")
     assert found == [10**40]
     assert "x has more than 38 digits, so it is a double" in warning
