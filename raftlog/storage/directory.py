@@ -177,6 +177,7 @@ class LogDirectory(DirectoryCheckpoints):
                 log_start_offset=log_starts.get(name, 0),
                 clean_shutdown=clean,
                 high_watermark=self.high_watermarks.get(name),
+                cleaned_offset=self.cleaned_offsets.get(name, 0),
                 is_synced_later=whole is not None and whole.holds(directory.path),
                 is_start_unknown=not log_starts or (had_start and name not in log_starts),
                 identity=identity,

@@ -102,6 +102,7 @@ class Loader:
     log_start_offset: Offset
     clean_shutdown: bool
     high_watermark: Offset | None = None
+    cleaned_offset: Offset = 0  # From the cleaner's checkpoint.
     topic_id: TopicId = NO_UUID
     is_synced_later: bool = False  # After a crash, the caller syncs the whole file system before the log is used.
     segments: list[Segment] = field(default_factory=list)
@@ -365,6 +366,14 @@ class Loader:
             return OFFSET_MAX
         return self.recovery_point if self.high_watermark is None else min(self.recovery_point, self.high_watermark)
 
+    @property
+    def _valid_gaps_end(self) -> Offset:
+        """Up to here, a gap may come from compaction, and no crash explains it.
+
+        Apache Kafka saves its recovery points once a minute, so they can be older than a compaction.
+        """
+        return max(self.recovery_point, self.cleaned_offset)
+
     def _expected(self, place: int) -> ExpectedSegment:
         segment = self.segments[place]
         is_closed = place < len(self.segments) - 1
@@ -535,8 +544,8 @@ class Loader:
         )
         for place in range(first, len(self.segments)):
             segment = self.segments[place]
-            # A gap means that the crash has lost a segment. Only Kafka's compaction leaves gaps, and below the recovery point.
-            is_after_loss = segment.base_offset > max(end_offset, self.recovery_point) and not self.clean_shutdown
+            # A gap means that the crash has lost a segment, unless Kafka's compaction has left it.
+            is_after_loss = segment.base_offset > max(end_offset, self._valid_gaps_end) and not self.clean_shutdown
             if segment.base_offset < end_offset or is_after_loss:
                 self._cut(place, f"{segment.path()} does not begin where the segment before it ends", offset=end_offset)
                 break
@@ -630,7 +639,8 @@ class Loader:
         problem = await self._mender.problem_of(segment, expected)
         if problem is not None and (expected.is_closed or gap.start_offset < self.recovery_point):
             await self._mend_and_begin_again(place, problem)
-        if self.recovered_offset <= self.recovery_point:
+        vouched_offset = self._valid_gaps_end if expected.is_closed else self.recovery_point
+        if self.recovered_offset <= vouched_offset:
             return
 
         logger.warning("%s: cut at offset %d: the last batch follows a gap", self.directory, gap.start_offset)

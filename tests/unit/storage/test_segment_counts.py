@@ -85,6 +85,34 @@ def test_a_lost_end_does_not_hide_a_hole(tmp_path, is_clean, gap):
     run(main())
 
 
+@pytest.mark.parametrize("is_compacted", [False, True])
+def test_a_crash_does_not_cut_a_log_at_the_gaps_of_kafkas_cleaner(tmp_path, is_compacted):
+    """Kafka was killed after a compaction, and before it saved the recovery points."""
+
+    async def main():
+        manager = manager_in(tmp_path)
+        await manager.open(CLUSTER, 1)
+        await fill(manager)
+        bases = list(manager.logs[NAME].segments.bases)
+        await manager.close(broker_epoch=NO_BROKER_EPOCH)
+        (tmp_path / CLEAN_SHUTDOWN).unlink()
+        (tmp_path / RECOVERY_POINTS).write_text(f"0\n1\n{NAME.topic} {NAME.partition} 0\n")
+        first = tmp_path / str(NAME) / f"{0:020}.log"
+        content = first.read_bytes()
+        size = len(content) // bases[1]
+        first.write_bytes(content[:size] + content[2 * size : 3 * size])  # Offsets 0 and 2 stay.
+        if is_compacted:
+            cleaned = f"0\n1\n{NAME.topic} {NAME.partition} {bases[-1]}\n"
+            (tmp_path / CLEANED_OFFSETS).write_text(cleaned)
+        manager = manager_in(tmp_path)
+        await manager.open(CLUSTER, 1)
+        assert manager.logs[NAME].log_end_offset == (30 if is_compacted else 1)
+        assert (first.stat().st_size == 2 * size) == is_compacted
+        manager.abandon()
+
+    run(main())
+
+
 @pytest.mark.parametrize("is_lost", [False, True], ids=["deleted", "lost"])
 def test_indexes_show_a_lost_start_that_no_checkpoint_counts(tmp_path, is_lost):
     async def start_and_crash():
