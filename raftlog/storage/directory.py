@@ -8,7 +8,7 @@ import heapq
 import logging
 import uuid
 from collections.abc import Awaitable, Callable, Container, Coroutine, Iterable, Mapping
-from itertools import count
+from itertools import count, takewhile
 from typing import Any, Final
 
 from raftlog.background import BackgroundTasks, lasting
@@ -510,9 +510,12 @@ class LogDirectory(DirectoryCheckpoints):
             except StorageError as error:
                 self.fail(error)
 
-    async def flush(self, names: Iterable[TopicPartition]) -> None:
+    async def flush(self, names: Iterable[TopicPartition], *, within_ms: int) -> None:
         """See `LogManager.flush`."""
-        await self._for_each(lambda name: self._flush(self.logs.get(name)), sorted(names))
+        clock = self._environment.clock
+        deadline_ms = clock.monotonic_ms() + within_ms
+        in_time = takewhile(lambda _: clock.monotonic_ms() <= deadline_ms, sorted(names))
+        await self._for_each(lambda name: self._flush(self.logs.get(name)), in_time)
 
     async def _flush(self, log: Log | None, how: Callable[[Log], Awaitable[None]] = lambda log: log.flush()) -> None:
         if log is None:

@@ -241,9 +241,10 @@ class LogManager:
         """Write which logs there are, or have vanished, and how far they are on disk."""
         await self._checkpoint(LogDirectory.checkpoint_recovery_points, self.online)
 
-    async def flush(self, names: Collection[TopicPartition]) -> None:
-        """Flush these logs. After an error, their directory is offline."""
-        await asyncio.gather(*(directory.flush(names) for directory in self.online))
+    async def flush(self, names: Collection[TopicPartition], *, within_ms: int) -> None:
+        """Flush those of these logs whose turn comes in time. An error takes a directory offline."""
+        flushes = (directory.flush(names, within_ms=within_ms) for directory in self.online)
+        await asyncio.gather(*flushes)
 
     async def checkpoint_log_starts(self) -> None:
         """Write where the logs begin."""

@@ -70,7 +70,9 @@ class LogAdminHandlers:
         await self._replicas.checkpoint_log_starts()
         # The leader epochs begin at the new start. They stand in if the checkpoint is damaged.
         outcomes = (deletion for _, deletions in topics for deletion in deletions)
-        await self._logs.flush({name for name, outcome in outcomes if not isinstance(outcome, ApiError)})
+        deleted = {name for name, outcome in outcomes if not isinstance(outcome, ApiError)}
+        # To flush thousands of logs would take longer than the client waits.
+        await self._logs.flush(deleted, within_ms=max(request.timeout, 0) // 2)
         return {
             "topics": [{"name": name, "partitions": [self._deleted(*deletion) for deletion in deletions]} for name, deletions in topics],
         }

@@ -154,6 +154,28 @@ def test_a_deletion_survives_a_crash_that_also_loses_the_checkpoint(tmp_path: pa
     asyncio.run(main())
 
 
+def test_slow_flushes_of_many_logs_do_not_outlast_the_request(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def main() -> None:
+        async with one_broker(tmp_path) as (controller, broker):
+            controller.create_topic("t", *[(1,)] * 20)
+            await until(lambda: len(broker.logs.logs) == 20)
+            flushed = []
+
+            async def flush_slowly() -> None:
+                await asyncio.sleep(0.05)
+                flushed.append(True)
+
+            for log in broker.logs.logs.values():
+                broker.manager.append(log.topic_partition, batch("a"), acks=1, timeout_ms=0)
+                monkeypatch.setattr(log, "flush", flush_slowly)
+            offsets = [("t", index, 1) for index in range(20)]
+            assert await delete(broker, *offsets, timeout_ms=50) == [(1, ErrorCode.none)] * 20
+            assert len(flushed) < 20
+            monkeypatch.undo()
+
+    asyncio.run(main())
+
+
 def test_a_replica_with_a_diverging_log_restarts_within_the_leaders_first_batch(tmp_path: pathlib.Path) -> None:
     """Its log ends within the leader's first batch, and the leader epochs that would show the divergence are deleted."""
 
