@@ -25,6 +25,8 @@ from raftlog.storage.manager import LogManager
 UNKNOWN_LOW_WATERMARK: Final[Offset] = -1
 UNKNOWN_LAG: Final = -1
 UNKNOWN_SPACE: Final = Space(-1, -1)
+# DeleteRecords begins flushes only for so long. For a thousand logs they would take seconds.
+FLUSHES_MS_MAX: Final = 250
 
 _Deletion = tuple[TopicPartition, Offset | asyncio.Future[Offset] | ApiError]
 
@@ -71,8 +73,8 @@ class LogAdminHandlers:
         # The leader epochs begin at the new start. They stand in if the checkpoint is damaged.
         outcomes = (deletion for _, deletions in topics for deletion in deletions)
         deleted = {name for name, outcome in outcomes if not isinstance(outcome, ApiError)}
-        # To flush thousands of logs would take longer than the client waits.
-        await self._logs.flush(deleted, within_ms=max(request.timeout, 0) // 2)
+        within_ms = min(max(request.timeout, 0) // 2, FLUSHES_MS_MAX)
+        await self._logs.flush(deleted, within_ms=within_ms)
         return {
             "topics": [{"name": name, "partitions": [self._deleted(*deletion) for deletion in deletions]} for name, deletions in topics],
         }
