@@ -60,9 +60,19 @@ async def salvage(reader: SegmentReader, expected: ExpectedSegment, *, ends_earl
     next_offset = expected.base_offset
     is_after_damage = False
     previous: _Candidate | None = None
+    rival: _Candidate | None = None  # It was left out because it overlaps the next batch.
     async for candidate, following in _with_following(_candidates(reader, expected, position)):
         is_after_damage |= candidate.follows_damage
         batch = _at_true_offset(candidate, following, next_offset, expected)
+        if batch is not None and rival is not None:
+            # Either of the two may have the wrong offset. Only the batch after them can vouch.
+            is_vouched_for = batch.header.end_offset == _start_of(following, expected)
+            batch = batch if is_vouched_for else None
+            rival = None
+        elif batch is None and _is_inside(candidate.batch.header, next_offset, expected):
+            rival = candidate
+        else:
+            rival = None
         if batch is None:
             is_after_damage = True
             continue
@@ -76,6 +86,21 @@ async def salvage(reader: SegmentReader, expected: ExpectedSegment, *, ends_earl
         yield range(next_offset, expected.end_offset)
 
 
+def _end_offset_max(expected: ExpectedSegment) -> Offset:
+    if expected.is_end_known:
+        return expected.end_offset
+    return expected.base_offset + RELATIVE_OFFSET_MAX
+
+
+def _is_inside(header: BatchHeader, next_offset: Offset, expected: ExpectedSegment) -> bool:
+    """True if the batch lies between `next_offset` and the end of the segment."""
+    return next_offset <= header.base_offset and header.end_offset <= _end_offset_max(expected)
+
+
+def _start_of(following: _Candidate | None, expected: ExpectedSegment) -> Offset:
+    return expected.end_offset if following is None else following.batch.header.base_offset
+
+
 def _at_true_offset(candidate: _Candidate, following: _Candidate | None, next_offset: Offset, expected: ExpectedSegment) -> Salvaged | None:
     """Return the batch with its true base offset, or None if that is not known.
 
@@ -83,16 +108,15 @@ def _at_true_offset(candidate: _Candidate, following: _Candidate | None, next_of
     a batch. So if it exactly fills the space between its neighbours, it can only belong there.
     """
     header = candidate.batch.header
-    end_offset_max = expected.end_offset if expected.is_end_known else expected.base_offset + RELATIVE_OFFSET_MAX
-    is_inside = next_offset <= header.base_offset and header.end_offset <= end_offset_max
+    is_inside = _is_inside(header, next_offset, expected)
     if is_inside and header.base_offset == next_offset:
         return candidate.batch
 
-    following_offset = expected.end_offset if following is None else following.batch.header.base_offset
+    following_offset = _start_of(following, expected)
     fills_the_space = next_offset + header.last_offset_delta + 1 == following_offset
     # After a crash, the probable end may be among the damaged batches before this one.
     is_guess = following is None and not expected.is_end_known and candidate.follows_damage
-    if fills_the_space and not is_guess and following_offset <= end_offset_max:
+    if fills_the_space and not is_guess and following_offset <= _end_offset_max(expected):
         return _corrected(candidate.batch, header._replace(base_offset=next_offset))
 
     # The batch follows a gap. It is believed unless it overlaps the following one. An overlap does

@@ -9,6 +9,9 @@ from raftlog.errors import RecordsDamaged
 from raftlog.ids import NO_LEADER_EPOCH
 from raftlog.protocol.batches import parse_header
 from raftlog.storage import checkpoints
+from raftlog.storage.damage.inspection import ExpectedSegment
+from raftlog.storage.damage.salvage import salvage
+from raftlog.storage.damage.segment_reader import SegmentReader
 from raftlog.storage.log import Log
 from raftlog.storage.repairs import Replacement, SegmentRepairs
 from raftlog.testing.simulation.memory_files import MemoryFiles
@@ -185,3 +188,25 @@ def test_a_truncation_that_reads_producers_from_a_cut_segment_asks_for_a_replay(
     log.truncate_to(6)
     assert log.damage.covers(range(2, 5))
     assert log.damage.replay_offset == 0
+
+
+@pytest.mark.parametrize(
+    ("bases", "pieces"),
+    [
+        ((0, 11, 10, 30), [0, range(3, 30), 30]),  # Either 11 or 10 is wrong.
+        ((0, 28, 27, 30), [0, range(3, 27), 27, 30]),  # The last batch vouches for 27.
+    ],
+)
+def test_neither_of_two_overlapping_batches_among_gaps_is_believed(bases, pieces) -> None:
+    files = MemoryFiles()
+    log = new_log(files)
+    records = idempotent(0, count=3)
+    content = b"".join(base.to_bytes(OFFSET_END, "big") + records[OFFSET_END:] for base in bases)
+    files.replace(f"{FIRST}.log", content)
+    expected = ExpectedSegment(base_offset=0, end_offset=33, size_bytes=len(content), epochs=log.epochs)
+
+    async def salvaged():
+        found = salvage(SegmentReader.open(files, f"{FIRST}.log"), expected, ends_early=False)
+        return [each if isinstance(each, range) else each.header.base_offset async for each in found]
+
+    assert run(salvaged()) == pieces
