@@ -31,7 +31,7 @@ from raftlog.storage.log import Log
 from raftlog.storage.log_identity import LogIdentity, identify
 from raftlog.storage.new_logs import NewLogs
 from raftlog.storage.segment import Segment
-from raftlog.storage.segment_counts import lacks_segments, mark_by_stray_indexes
+from raftlog.storage.segment_counts import has_unexplained_start, lacks_segments, mark_by_stray_indexes
 from raftlog.storage.stray_indexes import remove_stray_indexes
 
 logger = logging.getLogger(__name__)
@@ -137,7 +137,10 @@ class LogDirectory(DirectoryCheckpoints):
     async def _open_logs(self) -> None:
         clean = self.was_closed_cleanly = self._take_clean_mark()
         recovery_points = await self._read_checkpoint(checkpoints.RECOVERY_POINTS)
+        rebuilt_count = len(self._checkpoints.rebuilt)
         log_starts = await self._read_checkpoint(checkpoints.LOG_STARTS)
+        has_starts = self._files.exists(self._path(checkpoints.LOG_STARTS))
+        are_starts_intact = has_starts and len(self._checkpoints.rebuilt) == rebuilt_count
         self.high_watermarks.update(await self._read_checkpoint(checkpoints.HIGH_WATERMARKS))
         self.cleaned_offsets.update(await self._read_checkpoint(checkpoints.CLEANED_OFFSETS))
         counts = await self._read_checkpoint(checkpoints.SEGMENT_COUNTS)
@@ -166,7 +169,7 @@ class LogDirectory(DirectoryCheckpoints):
         async def open_one(name: TopicPartition) -> None:
             had_start = name in log_starts
             identity = self._identify(name, stored, was_replaced=str(name) in removed)
-            files = self._files.list(self._path(str(name))) if name in counts and not clean else None
+            files = None if clean else self._files.list(self._path(str(name)))
             directory = self._directory_of(name)
             log = await Log.open(
                 directory,
@@ -188,6 +191,8 @@ class LogDirectory(DirectoryCheckpoints):
                 self.holed[name] = counts[name]
             elif not clean and (mark := mark_by_stray_indexes(log)) is not None:
                 self.holed[name] = mark
+            if files is not None and are_starts_intact and had_start == (name in log_starts):
+                log.damage.is_start_unexplained = has_unexplained_start(log, files)
             await asyncio.sleep(0)  # Other tasks run between two logs.
 
         await self._for_each(open_one, found)
@@ -560,6 +565,7 @@ class LogDirectory(DirectoryCheckpoints):
                 due.append(heapq.heappop(self._to_remove))
             try:
                 await self.checkpoint_recovery_points()  # Otherwise the segments would look as if they had vanished, after a crash.
+                await self.checkpoint_log_starts()
             except StorageError as error:
                 self.fail(error)
                 return

@@ -12,7 +12,7 @@ from typing import Final
 
 from raftlog.ids import Offset
 from raftlog.storage.log import Log
-from raftlog.storage.segment_files import DELETED
+from raftlog.storage.segment_files import DELETED, LOG_SUFFIX, file_name
 from raftlog.storage.stray_indexes import base_of
 
 COUNTS: Final = 1_000_000
@@ -66,6 +66,20 @@ def mark_by_stray_indexes(log: Log) -> int | None:
         return None
     start_offset = lost_bases[max(0, bisect_right(lost_bases, log.earliest_offset) - 1)]
     return start_offset * COUNTS + min(len(log.segments) + 1, COUNTS - 1)
+
+
+def has_unexplained_start(log: Log, names: Iterable[str]) -> bool:
+    """True if a log's first segment begins above both its stored start and its leader epochs.
+
+    `names` are its files before it was opened after a crash. The files of a segment that the node
+    has deleted stay until the new start is stored. A tiered log begins earlier without a loss.
+    """
+    first_offset = log.segments.bases[0]
+    epochs_offset = log.epochs.start_offset
+    if epochs_offset is None or max(epochs_offset, log.earliest_offset) >= first_offset:
+        return False
+    deleted = (name for name in names if name.endswith(LOG_SUFFIX + DELETED))
+    return not any(name < file_name(first_offset, LOG_SUFFIX) for name in deleted)
 
 
 def _has_gap(log: Log, start_offset: Offset) -> bool:

@@ -19,7 +19,7 @@ from raftlog.ids import TopicPartition
 from raftlog.network.peers import PeerConnection
 from raftlog.protocol.apis import ApiKey
 from raftlog.protocol.batches import Record, encode_batch, iterate_headers
-from raftlog.storage.checkpoints import HIGH_WATERMARKS
+from raftlog.storage.checkpoints import HIGH_WATERMARKS, SEGMENT_COUNTS
 from raftlog.storage.damage.ranges import DAMAGE_FILE
 from raftlog.storage.repairs import RepairPostponed, SegmentRepairs
 from raftlog.testing.simulation import virtual_time
@@ -330,6 +330,24 @@ def test_the_removed_first_segment_of_a_compacted_log_comes_back(ending: str) ->
         assert cluster.log(3, COMPACTED).log_start_offset == 0
 
     with_cluster(scenario)
+
+
+@pytest.mark.parametrize("policy", ["delete", "compact,delete"])
+def test_the_leader_epochs_show_a_first_segment_that_was_lost_in_a_crash(policy: str) -> None:
+    async def scenario(cluster: Cluster) -> None:
+        log = cluster.log(3, PLAIN)
+        start_offset = log.log_start_offset
+        stem = log.segments.holding(start_offset).path("")
+        await cluster.kill(3)
+        for path in cluster.disk(3):
+            if path.startswith(stem) or path.endswith(SEGMENT_COUNTS):
+                cluster.disks[3].remove(path)
+        cluster.start(3)
+        await cluster.wait_until_ready()
+        await require_whole(cluster, PLAIN)
+        assert cluster.log(3, PLAIN).log_start_offset == start_offset
+
+    with_cluster(scenario, settings=SETTINGS | {"log.cleanup.policy": policy})
 
 
 @pytest.mark.parametrize("is_damage_known", [True, False], ids=["known", "new"])

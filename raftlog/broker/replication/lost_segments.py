@@ -103,9 +103,21 @@ class LostSegments:
             # After a crash, the stored start may be older than a deletion by the retention.
             if self.directory.was_closed_cleanly or not self.config.deletes:
                 await self._close_lost_start(log.earliest_offset)
+            else:
+                await self._close_unexplained_start()
         elif log.topic_partition in self.directory.holed:
             self._suspect_short_segments()
             await self._close_lost_start(first_offset_in(self.directory.holed[log.topic_partition]))
+        else:
+            await self._close_unexplained_start()
+
+    async def _close_unexplained_start(self) -> None:
+        """No checkpoint counts the first segments, but the leader epochs say that they existed."""
+        if self.is_only_replica or self.config.remote_storage_enable:
+            return
+        start_offset = self.log.epochs.start_offset
+        if self.log.damage.is_start_unexplained and start_offset is not None:
+            await self._close_lost_start(start_offset)
 
     def _suspect_short_segments(self) -> None:
         """This reads the end of each segment."""

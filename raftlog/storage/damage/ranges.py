@@ -67,7 +67,7 @@ NO_DAMAGE: Final = StoredDamage()
 class LogDamage:
     """What is wrong with one log. It is true if there is something to repair."""
 
-    __slots__ = ("has_no_copy", "kept_names", "lost_start", "ranges", "rebuilt", "replay_offset", "stored", "stray_indexes")
+    __slots__ = ("has_no_copy", "is_start_unexplained", "kept_names", "lost_start", "ranges", "rebuilt", "replay_offset", "stored", "stray_indexes")
 
     def __init__(self) -> None:
         self.ranges: tuple[DamagedRange, ...] = ()  # Sorted by their start.
@@ -76,6 +76,7 @@ class LogDamage:
         self.replay_offset: Offset | None = None
         self.has_no_copy = False  # All other replicas have answered, and none has the records.
         self.kept_names: tuple[str, ...] = ()  # The damaged files in the log's directory.
+        self.is_start_unexplained = False  # After a crash: see `has_unexplained_start`.
         self.lost_start: range | None = None  # The only replica lacked these oldest offsets at the start.
         self.rebuilt: tuple[RebuiltFile, ...] = ()  # The start has rebuilt these. They are reported later.
         self.stored = NO_DAMAGE  # What the file has.

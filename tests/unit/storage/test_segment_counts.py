@@ -7,7 +7,7 @@ import pytest
 from test_manager import CLUSTER, NAME, fill, manager_in
 
 from raftlog.ids import NO_BROKER_EPOCH, TopicPartition
-from raftlog.storage.checkpoints import CLEAN_SHUTDOWN, CLEANED_OFFSETS, LOGS_WITHOUT_PAUSE_MAX, RECOVERY_POINTS, OffsetCheckpoints
+from raftlog.storage.checkpoints import CLEAN_SHUTDOWN, CLEANED_OFFSETS, LOG_STARTS, LOGS_WITHOUT_PAUSE_MAX, RECOVERY_POINTS, OffsetCheckpoints
 from raftlog.storage.files import OsFiles
 from raftlog.storage.segment_counts import first_offset_in, lacks_segments, mark_of
 
@@ -138,6 +138,36 @@ def test_indexes_show_a_lost_start_that_no_checkpoint_counts(tmp_path, is_lost):
     assert run(start_and_crash()) == expected
     assert not list(first.parent.glob(f"{first.stem}.*index"))
     assert run(start_and_crash()) == expected
+
+
+@pytest.mark.parametrize("cause", ["lost", "deleted", "deleted and removed", "no checkpoint"])
+def test_only_a_start_that_no_deletion_explains_is_suspicious(tmp_path, cause):
+    async def main():
+        manager = manager_in(tmp_path)
+        await manager.open(CLUSTER, 1)
+        await fill(manager)
+        log, directory = manager.logs[NAME], manager.directories[0]
+        await log.flush()
+        (tmp_path / LOG_STARTS).write_text("0\n0\n")
+        if cause.startswith("deleted"):
+            log.on_start_moved = None  # The checkpoint in the background is late.
+            log.segments.on_deleted = lambda segment, _: directory._to_remove.append((0, 0, segment))
+            log._delete_oldest(1)
+        if cause == "deleted and removed":
+            await directory._remove_due()
+        manager.abandon()
+        if not cause.startswith("deleted"):
+            for path in (tmp_path / str(NAME)).glob(f"{0:020}.*"):
+                path.unlink()
+        if cause == "no checkpoint":
+            (tmp_path / LOG_STARTS).unlink()
+
+        manager = manager_in(tmp_path)
+        await manager.open(CLUSTER, 1)
+        assert manager.logs[NAME].damage.is_start_unexplained == (cause == "lost")
+        manager.abandon()
+
+    run(main())
 
 
 @pytest.mark.parametrize(("log", "lacks"), [(log_with(30, 40), False), (log_with(10, 20, 40), True)])
