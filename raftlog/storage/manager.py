@@ -197,12 +197,12 @@ class LogManager:
         """
         self._take_out(name, LogDirectory.delete)
 
-    def set_aside(self, name: TopicPartition) -> None:
+    def set_aside(self, name: TopicPartition, directory: LogDirectory | None = None) -> None:
         """Take a log out of use, but keep its files: as in Kafka, its directory gets the suffix `-stray`.
 
         This is for a log that the metadata does not know: if the metadata was lost, the records are not.
         """
-        self._take_out(name, LogDirectory.set_aside)
+        self._take_out(name, LogDirectory.set_aside, directory)
 
     def directory_at(self, path: str) -> LogDirectory | None:
         """Return the directory with this absolute path."""

@@ -37,7 +37,8 @@ from raftlog.ids import (
 )
 
 if TYPE_CHECKING:
-    from raftlog.storage.manager import LogManager
+    from raftlog.storage.log import Log
+from raftlog.storage.manager import LogManager
 
 LOGS_PER_IMAGE_MAX: Final = 8  # Logs that are created or deleted at once. One takes 0.3 ms, or 2 ms on a busy disk.
 LOGS_PER_SLICE_MAX: Final = 4  # The others have their turn a few at a time, so that the event loop is not held.
@@ -387,17 +388,24 @@ class ReplicaRoles:
             self._leaders.aside.remove(partition)
 
     def _set_strays_aside(self, image: MetadataImage) -> None:
-        for name, log in list(self._logs.logs.items()):
-            topic = image.topics.get(name.topic)
-            # After a power loss a log may have no topic id. Its records may belong to a deleted topic of the same name, so it
-            # can be used only if it has none.
-            is_unknown = log.topic_id == NO_UUID and log.log_start_offset == log.log_end_offset
-            is_same = topic is not None and (log.topic_id == topic.topic_id or is_unknown)
-            state = topic.partitions.get(name.partition) if topic is not None and is_same else None
-            if state is None or self._node_id not in state.replicas:
-                self._leaders.aside.remove_stray(log)
-            else:
+        # Several disks may have a log of one name, each perhaps of another topic.
+        for directory in self._logs.directories:
+            for log in list(directory.logs.values()):
+                if directory.failure is None and not self._is_assigned(image, log):
+                    self._leaders.aside.remove_stray(directory, log)
+        for name in list(self._logs.logs):
+            if (state := image.partition(name)) is not None:
                 self._leaders.aside.keep_one(name, self._assigned_directory(state))
+
+    def _is_assigned(self, image: MetadataImage, log: Log) -> bool:
+        name = log.topic_partition
+        state = image.partition(name)
+        if state is None or self._node_id not in state.replicas:
+            return False
+        # After a power loss a log may have no topic id. Its records may belong to a deleted topic
+        # of the same name, so it can be used only if it has none.
+        is_unknown = log.topic_id == NO_UUID and log.log_start_offset == log.log_end_offset
+        return is_unknown or log.topic_id == image.topics[name.topic].topic_id
 
     def reconfigure(self, settings: Settings) -> None:
         """Apply new settings, also to the topics that do not override them. Thousands of topics take several turns of the event loop."""

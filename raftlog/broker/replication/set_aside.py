@@ -194,7 +194,8 @@ class SetAside(OccasionalWork):
         """Delete the log of a replica that this broker no longer hosts, or set it aside."""
         epoch, reason = partition.divergence or (NO_LEADER_EPOCH, None)
         is_due = partition.agreed_epoch <= epoch and partition.topic_id not in self._hosted.image.deletions
-        if self._keep_unassigned(partition.log, partition.agreed_epoch, reason if is_due else None):
+        directory = self._logs.directory_of(partition.name)
+        if self._keep_unassigned(directory, partition.log, partition.agreed_epoch, reason if is_due else None):
             return
         if not self._hold_cancelled(partition) and not self._hold_dropped(partition):
             self._logs.delete(partition.name)
@@ -225,10 +226,10 @@ class SetAside(OccasionalWork):
             self.wake()
         return True
 
-    def remove_stray(self, log: Log) -> None:
+    def remove_stray(self, directory: LogDirectory, log: Log) -> None:
         """Take a log out of use that the metadata does not assign to this broker at its start. Its files stay in any case."""
-        if not self._keep_unassigned(log, NO_LEADER_EPOCH):
-            self._logs.set_aside(log.topic_partition)
+        if not self._keep_unassigned(directory, log, NO_LEADER_EPOCH):
+            self._logs.set_aside(log.topic_partition, directory)
 
     def keep_one(self, name: TopicPartition, directory_id: DirectoryId) -> None:
         """As `LogManager.keep_one`. A log with records that the remaining one lacks is set aside.
@@ -271,10 +272,9 @@ class SetAside(OccasionalWork):
             return False
         return state is None or future.topic_id in image.deletions or any(node_id != self._hosted.node_id for node_id in state.isr)
 
-    def _keep_unassigned(self, log: Log, agreed_epoch: LeaderEpoch, reason: str | None = None) -> bool:
+    def _keep_unassigned(self, directory: LogDirectory | None, log: Log, agreed_epoch: LeaderEpoch, reason: str | None = None) -> bool:
         name = log.topic_partition
         reason = reason or reason_at_removal(self._hosted.image, name, log.topic_id, agreed_epoch=max(agreed_epoch, _last_epoch(log)))
-        directory = self._logs.directory_of(name)
         if reason is None or directory is None or _is_empty(log):
             return False
         self.keep_whole(directory, log, reason)

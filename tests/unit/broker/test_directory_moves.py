@@ -6,6 +6,7 @@ import asyncio
 import dataclasses
 import os
 import pathlib
+import shutil
 import types
 import uuid
 from typing import Any
@@ -337,3 +338,26 @@ def test_a_topic_that_is_created_again_waits_for_the_held_log_of_the_former_one(
             assert await values(broker) == ["new"] and not broker.logs.offline
 
     asyncio.run(main())
+
+
+@pytest.mark.parametrize("is_created_again", [False, True])
+def test_each_copy_of_a_deleted_topic_is_a_stray(tmp_path: pathlib.Path, is_created_again: bool) -> None:
+    async def main() -> None:
+        async with one_broker(tmp_path, dirs_in(tmp_path)) as (controller, broker):
+            controller.create_topic("t", (1,))
+            broker.manager.append(T0, batch("former"), acks=1, timeout_ms=0)
+            log, other = broker.log(), other_than(broker)
+            await broker.close()
+            shutil.copytree(log.directory, f"{other.path}/{T0}")
+            controller.commit(RemoveTopicRecord(topic_id=log.topic_id))
+            if is_created_again:
+                controller.create_topic("t", (1,), topic_id=uuid.UUID(int=700))
+            await broker.open()
+            broker.attach()
+            if is_created_again:
+                assert broker.log().log_end_offset == 0
+            else:
+                assert broker.logs.get(T0) is None
+
+    asyncio.run(main())
+    assert len(list(tmp_path.glob("?/t-0.*-stray"))) == 2
