@@ -38,7 +38,7 @@ from raftlog.ids import (
 
 if TYPE_CHECKING:
     from raftlog.storage.log import Log
-from raftlog.storage.manager import LogManager
+    from raftlog.storage.manager import LogManager
 
 LOGS_PER_IMAGE_MAX: Final = 8  # Logs that are created or deleted at once. One takes 0.3 ms, or 2 ms on a busy disk.
 LOGS_PER_SLICE_MAX: Final = 4  # The others have their turn a few at a time, so that the event loop is not held.
