@@ -239,6 +239,9 @@ class LogAppends(LogState):
             if self._clock.is_corrected:
                 segment.set_modified_ms(now_ms)
         except StorageError as error:
+            if self._leave_missing_segment():
+                self._append(buffers, placed, size_bytes, leader_epoch, now_ms)
+                return
             self._undo_write(segment)
             raise KafkaStorageError(str(error)) from error
         if leader_epoch != self.epochs.latest_epoch and leader_epoch >= 0:
@@ -253,6 +256,10 @@ class LogAppends(LogState):
                 if aborted is not None:
                     segments.add_aborted(aborted)
         self.log_end_offset = last_offset + 1
+
+    def _leave_missing_segment(self) -> bool:
+        """Give new records another file if that of the active segment is gone. Return False if it is not."""
+        raise NotImplementedError  # See log.py: this class is compiled, and the checks are not.
 
     def _undo_write(self, segment: Segment) -> None:
         """Cut what a failed write may have left behind the log's end."""

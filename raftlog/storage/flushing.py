@@ -176,11 +176,14 @@ class LogFlusher:
             checkpoints.replace_unsynced(files, path, content)
             repaired(path, problem)
 
-    async def sync_later(self, end_offset: Offset) -> None:
+    async def sync_later(self, end_offset: Offset, *, on_missing: Callable[[Segment], object]) -> None:
         """As `sync`, off the event loop. Nothing counts as synced if the log was cut meanwhile."""
         segments, cuts, active = self._segments, self._cuts, self._segments.active
         for segment in segments.from_offset(self.synced_offset):
-            await segment.sync_later()
+            if segment.is_missing():
+                on_missing(segment)
+            else:
+                await segment.sync_later()
         if not segments.are_names_synced:
             if not self.is_identity_synced:
                 await self.sync_identity()

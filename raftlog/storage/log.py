@@ -207,6 +207,23 @@ class Log(LogAppends, LogRebuilds, TieredLog):
     def _suspect_missing(self, segment: Segment) -> None:
         self.suspect(segment.base_offset, f"{segment.path()} is missing", is_confirmed=True)
 
+    def _leave_missing_segment(self) -> bool:
+        """One lost file is damage to this log, and no failure of the disk. Raises KafkaStorageError."""
+        segment = self.segments.active
+        try:
+            if not segment.is_missing():
+                return False
+            if self.offsets_of(segment):
+                self._suspect_missing(segment)
+                self.roll()
+            else:
+                logger.warning("%s is missing, and is created again. It had no records", segment.path())
+                segment.create()
+                self.segments.are_names_synced = False
+        except StorageError:
+            return False  # The caller reports the error of its write.
+        return True
+
     @property
     def is_mark_due(self) -> bool:
         """True if a start after a crash would have much to check."""
@@ -246,7 +263,7 @@ class Log(LogAppends, LogRebuilds, TieredLog):
         if self._failure is not None:
             return False
         try:
-            await self.flusher.sync_later(self.log_end_offset)
+            await self.flusher.sync_later(self.log_end_offset, on_missing=self._suspect_missing)
         except StorageError as error:
             if self.segments.is_abandoned:
                 return False

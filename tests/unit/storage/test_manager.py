@@ -230,6 +230,40 @@ def test_a_flush_takes_a_missing_segment_for_damage(tmp_path: Path, is_disk_gone
     run(main())
 
 
+@pytest.mark.parametrize("preallocate", [False, True])
+@pytest.mark.parametrize("lost_count", [0, 3])
+def test_an_append_takes_a_missing_active_segment_for_damage(tmp_path: Path, lost_count: int, preallocate: bool) -> None:
+    async def main() -> None:
+        files = OsFiles()
+        log = new_log(files, str(tmp_path / "flights-3"), segment_bytes=4096, preallocate=preallocate)
+        for _ in range(lost_count):
+            log.append_as_leader(batch(b"lost"), leader_epoch=1, now_ms=T0)
+        log.segments.close()
+        files.remove(log.segments.active.path())
+
+        appended = log.append_as_leader(batch(b"kept"), leader_epoch=1, now_ms=T0)
+        assert await log.sync_later()
+        await log.flush()
+
+        assert appended.first_offset == log.segments.active.base_offset == lost_count
+        assert b"kept" in bytes(log.segments.active.file.read_at(0, appended.size_bytes))
+        assert [offset for found in log.damage.ranges for offset in found.offsets] == [*range(lost_count)]
+        assert not log.failed
+        log.abandon()
+
+    run(main())
+
+
+def test_an_append_fails_the_log_if_its_directory_is_gone(tmp_path: Path) -> None:
+    files = OsFiles()
+    log = new_log(files, str(tmp_path / "flights-3"))
+    log.segments.close()
+    files.remove_tree(log.directory)
+    with pytest.raises(KafkaStorageError):
+        log.append_as_leader(batch(b"x"), leader_epoch=1, now_ms=T0)
+    assert log.failed
+
+
 def test_a_killed_process_loses_no_records(tmp_path: Path) -> None:
     async def killed() -> bytes:
         manager = manager_in(tmp_path)
