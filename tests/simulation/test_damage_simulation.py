@@ -11,10 +11,12 @@ from raftlog.testing.simulation.memory_files import MemoryFiles
 from tests.seeds import seeds
 from tests.simulation.cluster.damage.harms import FLIP, Harm
 from tests.simulation.cluster.damage.scenes import SCENES, Scene
+from tests.simulation.cluster.damage.watch import COPIED, DamageWatch
 from tests.simulation.cluster.damage.wounds import Wounds
 from tests.simulation.cluster.mutants import MUTANTS, hunt
 from tests.simulation.cluster.simulate import simulate
 from tests.simulation.cluster.tiering import run as tiering
+from tests.unit.storage.storage_helpers import NAME, T0, batch, new_log
 
 pytestmark = pytest.mark.usefixtures("quiet")
 
@@ -49,6 +51,26 @@ def test_the_checks_know_that_a_truncation_leaves_earlier_damage() -> None:
     for size_bytes, is_in_place in ((60, True), (40, False)):
         disk.open("/node-1/file").truncate(size_bytes)
         assert wounds.is_in_place(wounds.all[0]) == is_in_place
+
+
+@pytest.mark.parametrize("is_sent_twice", [False, True])
+def test_the_checks_tell_a_flipped_offset_from_a_batch_that_was_sent_twice(is_sent_twice: bool) -> None:
+    disk = MemoryFiles()
+    leader = new_log(disk, "/node-1/flights-3")
+    follower = new_log(disk, "/node-2/flights-3")
+    cluster = Mock(disks={1: disk}, failures=[])
+    cluster.loop.time.return_value = 0.0
+    wounds = Wounds(cluster, Counter())
+
+    with DamageWatch(cluster, wounds).watching():
+        leader.append_as_leader(batch(), leader_epoch=0, now_ms=T0)
+        wounds.harm(1, NAME, leader.segments.active.path(), Harm(FLIP, range(7, 8), field="base offset"))
+        if is_sent_twice:
+            leader.append_as_leader(batch(), leader_epoch=0, now_ms=T0)
+        [flipped] = wounds.forgeries
+        follower.append_as_follower(flipped)
+
+    assert [failure.partition(":")[0] for failure in cluster.failures] == ([] if is_sent_twice else [COPIED])
 
 
 @pytest.mark.long

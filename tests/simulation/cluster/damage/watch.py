@@ -15,6 +15,7 @@ from raftlog.broker.replication.committed import CommittedLog
 from raftlog.ids import TopicPartition
 from raftlog.quorum.disk.sync_mark import MARK_FILE
 from raftlog.storage.damage import segment_reader
+from raftlog.storage.log import Log
 from raftlog.storage.segment import Segment
 from tests.simulation.cluster.damage import harms, stored
 from tests.simulation.cluster.damage.wounds import Wound, Wounds
@@ -38,6 +39,7 @@ FINDINGS: Final = (
     "while the node was stopped: offsets",
 )
 NO_COPY: Final = "no intact copy"
+LEADER_FIELDS: Final = ("base offset", "leader epoch")  # A leader writes them into a new batch.
 
 
 class DamageWatch:
@@ -46,6 +48,8 @@ class DamageWatch:
         self._cluster = cluster
         self._wounds = wounds
         self._reported: set[str] = set()
+        self._is_leader_appending = False
+        self._leader_writes: list[bytes] = []
 
     def _report(self, checker: str, problem: str) -> None:
         if checker not in self._reported:
@@ -63,9 +67,18 @@ class DamageWatch:
     @contextlib.contextmanager
     def watching(self) -> Iterator[None]:
         def write(right: Any, segment: Segment, buffers: Any) -> None:
+            if self._is_leader_appending:
+                self._leader_writes.append(b"".join(buffers))
             if self._wounds.forgeries:
                 self._refuse_forgeries(b"".join(buffers), COPIED, f"written to {segment.path()}")
             right(segment, buffers)
+
+        def append(right: Any, *args: Any, **kwargs: Any) -> Any:
+            self._is_leader_appending = True
+            try:
+                return right(*args, **kwargs)
+            finally:
+                self._is_leader_appending = False
 
         async def read(right: Any, log: CommittedLog, start_offset: int) -> bytes:
             batches: bytes = await right(log, start_offset)
@@ -79,6 +92,8 @@ class DamageWatch:
 
         with (
             around(Segment, "write", write),
+            around(Log, "append_as_leader", append),
+            around(Log, "append_gathered", append),
             around(CommittedLog, "read", read),
             around(ScrubHistory, "note_repair", note_repair),
             # With a real disk's blocks, a node would lose more batches than a harm has struck.
@@ -88,8 +103,14 @@ class DamageWatch:
 
     def _refuse_forgeries(self, content: bytes, checker: str, use: str) -> None:
         for forgery, wound in self._wounds.forgeries.items():
-            if forgery in content:
+            if forgery in content and not self._is_genuine(forgery, wound):
                 self._report(checker, f"a batch of {wound.path} with a {wound.harm} is {use}")
+
+    def _is_genuine(self, forgery: bytes, wound: Wound) -> bool:
+        """True if a client has sent the same batch again, and a leader gave it the flipped value."""
+        if wound.harm.field not in LEADER_FIELDS:
+            return False
+        return any(forgery in written for written in self._leader_writes)
 
     def _check_replayed(self, content: bytes, directory: str) -> None:
         self._refuse_forgeries(content, REPLAYED, f"given to a coordinator of {directory}")
