@@ -10,7 +10,6 @@ import pyarrow as pa
 from raftlog.client.errors import InvalidArgument
 
 from .formats.types import JSON, Type
-from .sql_text import quoted_name
 
 LOST_IN_ARROW: Final = re.compile(r"\b(?:UHUGEINT|BIGNUM|BIT|VARIANT|TIME WITH TIME ZONE)(?:[,)\[]|$)|\bUNION\(")
 
@@ -20,15 +19,6 @@ def check_exportable(relation: Any) -> None:
     for name, kind in zip(relation.columns, relation.types, strict=True):
         if LOST_IN_ARROW.search(str(kind)):
             raise InvalidArgument(f"the column {name} has the type {kind}, which the output can't keep; cast it to varchar")
-
-
-def with_bignums_as_text(relation: Any) -> Any:
-    """Return a result whose BIGNUM columns are text, because no number of Arrow has so many digits."""
-    casts = ["::varchar" if str(kind) == "BIGNUM" else "" for kind in relation.types]
-    if not any(casts):
-        return relation
-    columns = enumerate(zip(relation.columns, casts, strict=True), 1)
-    return relation.project(", ".join(f"#{place}{cast} as {quoted_name(name)}" for place, (name, cast) in columns))
 
 
 def with_json(kind: Type, sql_type: Any) -> Type:

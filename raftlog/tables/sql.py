@@ -30,10 +30,10 @@ from .columns import UNDECODED, distinct
 from .conditions import cut_for
 from .confinement import check_node, confine
 from .declared import wanted_by_topic
-from .duckdb_types import check_exportable, with_bignums_as_text, with_json
+from .duckdb_types import check_exportable, with_json
 from .query_thread import QueryThread
 from .scan import count_of
-from .sql_csv import csv_views
+from .sql_csv import csv_views, with_bignums_as_text
 from .sql_overflow import HELD_BYTES_MAX, OVERFLOW, Operand, Operands, Overflow, held, spooled, warning_of
 from .sql_uses import ColumnUses
 from .table import Cut, Misfits, TopicTable, progress_of

@@ -72,6 +72,15 @@ def csv_views(database: Any, names: Iterable[str], words: Set[str], uses: Column
     return views
 
 
+def with_bignums_as_text(relation: Any) -> Any:
+    """Return a result whose BIGNUM columns are text, because no number of Arrow has so many digits."""
+    casts = ["::varchar" if str(kind) == "BIGNUM" else "" for kind in relation.types]
+    if not any(casts):
+        return relation
+    columns = enumerate(zip(relation.columns, casts, strict=True), 1)
+    return relation.project(", ".join(f"#{place}{cast} as {quoted_name(name)}" for place, (name, cast) in columns))
+
+
 def _warn_of_bignums(rows: Any, file: str, uses: ColumnUses, warn: Callable[[str], None]) -> None:
     """DuckDB converts a BIGNUM to a double for most arithmetic, also in the rows with small values."""
     for column, kind in zip(rows.columns, map(str, rows.types), strict=True):

@@ -371,3 +371,8 @@ def test_the_packages_are_loaded_late_and_named_if_they_are_missing() -> None:
     """
     lines = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stderr.splitlines()
     assert len(lines) == 3 and all("needs the package pyarrow; install it with" in line for line in lines)
+
+
+def test_reading_and_writing_do_not_load_duckdb():
+    program = "import sys, raftlog.tables.client, raftlog.tables.frames; print('duckdb' in sys.modules)"
+    assert subprocess.check_output([sys.executable, "-c", program], text=True).strip() == "False"
