@@ -1,7 +1,7 @@
 """How the classes with a node's settings are compared and printed.
 
-`dataclass` would compile these methods anew for each of the five classes, with up to 250 fields.
-That makes the start of a node 6 % slower, and a node hardly ever calls them.
+The five classes share these methods. If `dataclass` generated them for each class, a node would
+need 6 % more instructions to start, because the classes have up to 250 fields.
 """
 
 from __future__ import annotations

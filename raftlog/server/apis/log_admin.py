@@ -25,7 +25,7 @@ from raftlog.storage.manager import LogManager
 UNKNOWN_LOW_WATERMARK: Final[Offset] = -1
 UNKNOWN_LAG: Final = -1
 UNKNOWN_SPACE: Final = Space(-1, -1)
-# DeleteRecords begins flushes only for so long. For a thousand logs they would take seconds.
+# After this time, DeleteRecords starts no more flushes. Flushing a thousand logs takes seconds.
 FLUSHES_MS_MAX: Final = 250
 
 _Deletion = tuple[TopicPartition, Offset | asyncio.Future[Offset] | ApiError]
