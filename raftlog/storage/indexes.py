@@ -64,9 +64,9 @@ class OffsetIndex:
         after = bisect_right(self._offsets, offset - self.base_offset)
         return self._positions[after - 1] if after else 0
 
-    def offset_before(self, entries: int) -> Offset:
-        """Return the offset of the entry that is so many from the end, or the base offset if there are fewer."""
-        return self.base_offset + (self._offsets[-entries] if entries <= len(self._offsets) else 0)
+    def last_entry_offset(self) -> Offset:
+        """Return the offset of the last entry, or the base offset if there is none."""
+        return self.base_offset + (self._offsets[-1] if self._offsets else 0)
 
     def position_reaching(self, offset: Offset) -> int | None:
         """Return the position of the first entry whose batch ends at or after `offset`, or None."""

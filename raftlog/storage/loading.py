@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import logging
 from collections.abc import AsyncGenerator, Generator
-from contextlib import aclosing
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Final, NamedTuple, NoReturn
@@ -55,11 +54,6 @@ from raftlog.storage.steps import run_cold
 from raftlog.storage.stray_indexes import stray_indexes_in
 
 SEGMENTS_PER_SLICE: Final = 200  # Looked at in one turn of the event loop, 0.01 ms each.
-UNCOMMITTED_BYTES_MAX: Final = 128 * 2**20  # Read from each log to find repeated batches. More means an old high watermark.
-UNCOMMITTED_BATCHES_MAX: Final = 10_000
-RECALLED_INDEX_ENTRIES: Final = 32  # Also read before a flush mark: about so many batches, and at least 128 KiB by default.
-RECALLED_BYTES: Final = 6 * 2**20  # Fewer entries are read if they have this much. It holds five batches of the default maximum size.
-RECALLED_AGE_MS_MAX: Final = 15 * 60_000  # Producers give a batch up after 2 to 5 minutes by default.
 
 logger = logging.getLogger(__name__)
 
@@ -145,7 +139,7 @@ class Loader:
             self.resumed = self.segments[first]
         if self.clean_shutdown:
             self.snapshots.truncate(end_offset)
-        await self._restore_producers(end_offset, marked=None if marked is None else self.segments[first])
+        await self._restore_producers(end_offset)
         if first < len(self.segments):
             trusted_offset, end_offset = end_offset, await self._recover_from(first, names, marked)
             self.snapshots.truncate(max(trusted_offset, self.recovery_point))
@@ -440,50 +434,12 @@ class Loader:
 
     # --- producers ----------------------------------------------------------------------------------------------------
 
-    async def _restore_producers(self, end_offset: Offset, *, marked: Segment | None) -> None:
-        """Read the producers as of `end_offset` from the newest snapshot and the trusted batches after it.
-
-        `marked` is the segment that ends there at its flush mark. The crash may have kept the responses to its last batches from their producers.
-        """
+    async def _restore_producers(self, end_offset: Offset) -> None:
+        """Read the producers as of `end_offset` from the newest snapshot and the trusted batches after it."""
         self.producers, position = await in_slices(self.snapshots.read(now_ms=self.clock.expiry_ms(), offset_max=end_offset))
-        starts = (self.high_watermark, None if marked is None else self._recall_start(marked))
-        for start_offset in sorted(start for start in starts if start is not None and start < position):
-            if not len(self.producers) or await self._recall(start_offset, position):
-                break
         if position < end_offset:
             async for found in self._batches(position, end_offset):
                 self._add_producers(found)
-
-    def _recall_start(self, marked: Segment) -> Offset | None:
-        """Return where the last batches before a flush mark begin, or None if the log has been idle for too long to get them again.
-
-        All producers share this range. An earlier batch that is repeated is refused, as Kafka does after each snapshot.
-        """
-        written_ms = max(marked.max_timestamp_ms, self.directory.files.modified_ms(marked.path()))  # Producers may set old timestamps.
-        if self.clock.wall_ms() - written_ms > RECALLED_AGE_MS_MAX:
-            return None
-        for entries in range(1, RECALLED_INDEX_ENTRIES + 1):
-            offset = marked.index.offset_before(entries)
-            if marked.size_bytes - marked.index.position_for(offset) >= RECALLED_BYTES:
-                break
-        return offset
-
-    async def _recall(self, start_offset: Offset, end_offset: Offset) -> bool:
-        """Add the batches in a range to their producers. Return False, and add none, if they are too many.
-
-        A snapshot has only the last batch of each producer. Earlier ones that were not acknowledged are sent again, and must be recognized.
-        """
-        left_bytes, left_count = UNCOMMITTED_BYTES_MAX, UNCOMMITTED_BATCHES_MAX
-        async with aclosing(self._batches(start_offset, end_offset)) as chunks:
-            async for found in chunks:
-                for _, header, _ in found:
-                    self.producers.recall(header)
-                    left_bytes -= header.size_bytes
-                left_count -= len(found)
-                if left_bytes < 0 or left_count < 0:
-                    self.producers.keep_last_batches()  # Those between the recalled ones and the last are missing.
-                    return False
-        return True
 
     async def _batches(self, start_offset: Offset, end_offset: Offset) -> AsyncGenerator[list[Found]]:
         """Yield the trusted batches from `start_offset` to the end of the last segment that begins before `end_offset`."""

@@ -1,6 +1,12 @@
 """What a partition remembers of each idempotent producer: its epoch, its last batches and its open transaction.
 
-The log calls `check` before it writes and `update` afterwards. Snapshots are Kafka's producer snapshots, version 1.
+The log calls `check` before it writes and `update` afterwards.
+
+Snapshots are Kafka's producer snapshots, version 1. Kafka writes one entry for each producer, with
+its last batch. raftlog writes one for each batch that it remembers, the oldest first, so that a
+restarted broker recognizes every batch that may be repeated. Kafka reads such a file correctly,
+because a later entry of a producer replaces an earlier one.
+
 Source: KIP-98 (sequences), KIP-360 (unknown producers may begin anywhere), KIP-890.
 """
 
@@ -8,7 +14,7 @@ from __future__ import annotations
 
 import struct
 from collections import deque
-from collections.abc import Callable, Generator, Iterable, Mapping
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple, TypeAlias
 
@@ -42,6 +48,9 @@ class AppendedBatch(NamedTuple):
     first_offset: Offset
     last_offset: Offset
     max_timestamp_ms: int
+
+
+_NO_BATCH: Final = AppendedBatch(NO_SEQUENCE, NO_SEQUENCE, -1, -1, NO_TIMESTAMP)
 
 
 class EndMarker(NamedTuple):
@@ -294,28 +303,11 @@ class ProducerStates:
             self.transactions.begin(producer_id, base_offset)
         return None
 
-    def recall(self, header: BatchHeader) -> None:
-        """Add a batch that came before the one that a snapshot has of its producer. Give the batches in the order of the log."""
-        state = self._states.get(header.producer_id)
-        if state is None or not state.batches or header.is_control or header.producer_epoch != state.epoch or header.base_sequence < 0:
-            return
-        last = state.batches[-1]
-        is_earlier = 0 < (last.first_sequence - header.last_sequence) % SEQUENCE_END < SEQUENCE_END // 2  # A forgotten producer may begin again.
-        if header.last_offset < last.first_offset and is_earlier:
-            batch = AppendedBatch(header.base_sequence, header.last_sequence, header.base_offset, header.last_offset, header.max_timestamp_ms)
-            state.batches.insert(-1, batch)
-            del state.batches[:-BATCHES_KEPT]
-
     def reopen(self, aborted: Iterable[AbortedTransaction]) -> None:
         """Begin transactions whose first batches can't be read, before their markers are replayed."""
         for each in aborted:
             self._states.setdefault(each.producer_id, ProducerState()).transaction_start = each.first_offset
         self.transactions = OpenTransactions(_starts(self._states))
-
-    def keep_last_batches(self) -> None:
-        """Undo `recall`."""
-        for state in self._states.values():
-            del state.batches[:-1]
 
     def _end(self, producer_id: ProducerId, state: ProducerState, marker: EndMarker, offset: Offset) -> AbortedTransaction | None:
         state.coordinator_epoch = marker.coordinator_epoch
@@ -410,7 +402,7 @@ class ProducerStates:
         self.transactions = OpenTransactions()
 
     def to_snapshot(self) -> Generator[None, None, Buffer | None]:
-        """Return the content of a `.snapshot` file as of this call: of each producer the last batch.
+        """Return the content of a `.snapshot` file as of this call.
 
         The work is done as the result is iterated, in slices between which producers may append. The content is None if
         something else has changed the producers meanwhile.
@@ -419,27 +411,18 @@ class ProducerStates:
         return self._pack(self._frozen)
 
     def _pack(self, frozen: dict[ProducerId, ProducerState]) -> Generator[None, None, Buffer | None]:
-        content = bytearray(_SNAPSHOT_HEADER.size + len(frozen) * _SNAPSHOT_ENTRY.size)
-        for place, (producer_id, state) in enumerate(frozen.items()):
-            last = state.batches[-1] if state.batches else None
-            _SNAPSHOT_ENTRY.pack_into(
-                content,
-                _SNAPSHOT_HEADER.size + place * _SNAPSHOT_ENTRY.size,
-                producer_id,
-                state.epoch,
-                last.last_sequence if last else NO_SEQUENCE,
-                last.last_offset if last else -1,
-                last.last_offset - last.first_offset if last else 0,
-                state.last_timestamp_ms,
-                state.coordinator_epoch,
-                -1 if state.transaction_start is None else state.transaction_start,
-            )
-            if place % PRODUCERS_PER_SLICE == PRODUCERS_PER_SLICE - 1:
-                yield
+        content = bytearray(_SNAPSHOT_HEADER.size)
+        count = 0
+        for producer_id, state in frozen.items():
+            for entry in _snapshot_entries(producer_id, state):
+                content += entry
+                count += 1
+                if count % PRODUCERS_PER_SLICE == 0:
+                    yield
         if self._frozen is not frozen:
             return None
-        _SNAPSHOT_HEADER.pack_into(content, 0, _SNAPSHOT_VERSION, 0, len(frozen))
-        _SNAPSHOT_HEADER.pack_into(content, 0, _SNAPSHOT_VERSION, crc32c(memoryview(content)[_SNAPSHOT_CRC_END:]), len(frozen))
+        _SNAPSHOT_HEADER.pack_into(content, 0, _SNAPSHOT_VERSION, 0, count)
+        _SNAPSHOT_HEADER.pack_into(content, 0, _SNAPSHOT_VERSION, crc32c(memoryview(content)[_SNAPSHOT_CRC_END:]), count)
         frozen.update(self._states)
         self._states, self._frozen = frozen, {}
         return content
@@ -462,7 +445,11 @@ class ProducerStates:
         states = cls()
         for number, entry in enumerate(_SNAPSHOT_ENTRY.iter_unpack(memoryview(content)[_SNAPSHOT_HEADER.size :]), 1):
             producer_id, epoch, last_sequence, last_offset, offset_delta, timestamp_ms, coordinator_epoch, transaction_start = entry
-            state = states._states[producer_id] = ProducerState(epoch, coordinator_epoch, timestamp_ms, seen_ms=now_ms, whole=False)
+            state = states._states.get(producer_id)
+            if state is None:
+                state = ProducerState(epoch, coordinator_epoch, seen_ms=now_ms, whole=False)
+                states._states[producer_id] = state
+            state.last_timestamp_ms = timestamp_ms
             if last_offset >= 0:
                 first_sequence = (last_sequence - offset_delta) % SEQUENCE_END if last_sequence >= 0 else NO_SEQUENCE
                 state.batches.append(AppendedBatch(first_sequence, last_sequence, last_offset - offset_delta, last_offset, timestamp_ms))
@@ -473,6 +460,28 @@ class ProducerStates:
         states.transactions = OpenTransactions(_starts(states._states))
         states._changes_start = end_offset
         return states
+
+
+def _snapshot_entries(producer_id: ProducerId, state: ProducerState) -> Iterator[bytes]:
+    """Yield the entries of one producer, the oldest batch first. There is at least one."""
+    transaction_start = -1 if state.transaction_start is None else state.transaction_start
+    batches = state.batches or [_NO_BATCH]
+    for batch in batches:
+        # Kafka skips entries that have expired by their timestamp. If it skips the last entry, it
+        # must skip the earlier ones, too.
+        timestamp_ms = state.last_timestamp_ms
+        if batch is not batches[-1]:
+            timestamp_ms = min(timestamp_ms, batch.max_timestamp_ms)
+        yield _SNAPSHOT_ENTRY.pack(
+            producer_id,
+            state.epoch,
+            batch.last_sequence,
+            batch.last_offset,
+            batch.last_offset - batch.first_offset,
+            timestamp_ms,
+            state.coordinator_epoch,
+            transaction_start,
+        )
 
 
 def _starts(states: Mapping[ProducerId, ProducerState]) -> dict[ProducerId, Offset]:

@@ -290,7 +290,7 @@ class _IndexCheck:
         self._result.are_indexes_wrong |= self.has_entries_left
         offsets = self._indexes.offsets
         if len(offsets):  # No later entry limits the offset of the last one.
-            self._result.are_indexes_wrong |= offsets.offset_before(1) >= end_offset
+            self._result.are_indexes_wrong |= offsets.last_entry_offset() >= end_offset
         if self._indexes.are_complete:
             self._note_unindexed()
             has_junk = self._indexes.offsets.is_file_longer or self._indexes.times.is_file_longer

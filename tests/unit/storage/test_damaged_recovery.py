@@ -185,6 +185,8 @@ def test_a_truncation_is_not_prepared_from_a_cut_segment() -> None:
 
 def test_a_truncation_that_reads_producers_from_a_cut_segment_asks_for_a_replay() -> None:
     log = opened_with_unnoticed_cut()
+    for _, state in log.producers.all():
+        del state.batches[:-1]  # Kafka's snapshots have only the last batch.
     log.truncate_to(6)
     assert log.damage.covers(range(2, 5))
     assert log.damage.replay_offset == 0

@@ -9,12 +9,12 @@ import uuid
 from pathlib import Path
 
 import pytest
-from storage_helpers import NAME, T0, TOPIC_ID, ManualClock, append, batch, config_of, idempotent, new_log, open_log, run, settings_for
+from storage_helpers import NAME, TOPIC_ID, ManualClock, append, batch, config_of, idempotent, new_log, open_log, run, settings_for
 
 from raftlog.environment import Environment
 from raftlog.errors import StorageError
 from raftlog.ids import TopicPartition
-from raftlog.storage import flush_marks, loading
+from raftlog.storage import flush_marks
 from raftlog.storage.file_systems import LOGS_SYNCED_EACH_MAX
 from raftlog.storage.files import OsFiles
 from raftlog.storage.manager import LogManager
@@ -83,8 +83,7 @@ def test_a_log_works_although_its_mark_can_be_neither_written_nor_read() -> None
 
 
 @pytest.mark.parametrize("high_watermark", [None, 0, 500])
-def test_a_repeated_batch_below_the_mark_is_recognized(high_watermark: int | None, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(loading, "UNCOMMITTED_BATCHES_MAX", 200)
+def test_a_repeated_batch_below_the_mark_is_recognized(high_watermark: int | None) -> None:
     files = MemoryFiles()
     log = new_log(files, index_interval_bytes=INTERVAL_BYTES)
     for sequence in range(500):
@@ -125,23 +124,20 @@ def test_a_clean_stop_replaces_a_damaged_snapshot_at_which_the_log_was_cut(caplo
     assert not caplog.messages
 
 
-@pytest.mark.parametrize(("idle_ms", "timestamp_ms", "read_count"), [(0, T0, 6), (0, 1, 6), (86_400_000, T0, 0)])
-def test_few_large_batches_are_read_below_the_mark_and_none_of_an_idle_log(
-    idle_ms: int, timestamp_ms: int, read_count: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    files, clock, feed, read = MemoryFiles(), ManualClock(), Scan.feed, []
+def test_repeated_batches_are_recognized_without_reading_below_the_mark(monkeypatch) -> None:
+    files = MemoryFiles()
     log = new_log(files)
-    batches = [batch(bytes(2**20 - 70), b"v", timestamp_ms=timestamp_ms, producer_id=5, producer_epoch=0, base_sequence=2 * n) for n in range(10)]
-    for records in batches:
-        append(log, records)
+    for sequence in range(10):
+        append(log, idempotent(sequence))
+    append(log, batch(bytes(2**19)))
     run(log.flush_and_mark())
     log.abandon()
-    files.set_modified_ms(log.segments.active.path(), T0)
-    clock.now_ms += idle_ms
+    read = []
+    feed = Scan.feed
     monkeypatch.setattr(Scan, "feed", lambda scan, data: read.extend(found := feed(scan, data)) or found)
-    log = open_log(files, clock=clock, recovery_point=20, high_watermark=20)
-    assert len(read) == read_count
-    assert append(log, batches[-5 if read_count else -1]).first_offset == (10 if read_count else 18)
+    log = open_log(files, recovery_point=11, high_watermark=11)
+    assert not read
+    assert append(log, idempotent(5)).first_offset == 5
 
 
 def test_a_mark_does_not_replace_the_producer_snapshot_of_a_roll() -> None:

@@ -15,7 +15,6 @@ from raftlog.errors import (
     OutOfOrderSequenceNumber,
 )
 from raftlog.protocol.batches import decode_records
-from raftlog.storage import loading
 from raftlog.storage.files import OsFiles
 from raftlog.storage.handles import OpenFiles, PartitionDirectory
 from raftlog.storage.loading import SEGMENTS_PER_SLICE
@@ -176,8 +175,9 @@ def test_clean_restarts_leave_one_snapshot_beside_those_of_the_segments(tmp_path
     assert append(log, idempotent(5)).first_offset == 5
 
 
-@pytest.mark.parametrize("is_too_much", [False, True])
-def test_a_restart_does_not_forget_the_batches_that_are_in_flight(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_too_much: bool) -> None:
+@pytest.mark.parametrize("high_watermark", [None, 1, 6], ids=["unknown", "uncommitted", "committed"])
+def test_a_restart_does_not_forget_the_batches_that_are_in_flight(tmp_path: Path, high_watermark: int | None) -> None:
+    """The response to a committed batch can be lost, too."""
     directory = str(tmp_path / "flights-3")
     log = new_log(OsFiles(), directory)
     for sequence in range(6):
@@ -185,12 +185,9 @@ def test_a_restart_does_not_forget_the_batches_that_are_in_flight(tmp_path: Path
         if sequence == 2:
             log.roll()
     run(log.close())
-    if is_too_much:
-        monkeypatch.setattr(loading, "UNCOMMITTED_BYTES_MAX", 0)
-    log = open_log(OsFiles(), directory, clean_shutdown=True, high_watermark=1)
-    known = [5] if is_too_much else [1, 2, 3, 4, 5]
-    assert [one.first_sequence for _, state in log.producers.all() for one in state.batches] == known
-    assert [append(log, idempotent(sequence)).first_offset for sequence in (*known, 6)] == [*known, 6]
+    log = open_log(OsFiles(), directory, clean_shutdown=True, high_watermark=high_watermark)
+    offsets = [append(log, idempotent(sequence)).first_offset for sequence in range(1, 7)]
+    assert offsets == [1, 2, 3, 4, 5, 6]
 
 
 def test_a_restart_does_not_bring_back_later_sequences_of_a_forgotten_producer(tmp_path: Path) -> None:

@@ -239,6 +239,19 @@ def test_snapshot_layout() -> None:
     assert len(snapshot_of(ProducerStates())) == 10
 
 
+def test_the_last_entry_of_a_producer_is_the_one_that_kafka_needs() -> None:
+    """Kafka keeps the last entry that has not expired. No earlier entry may outlive it."""
+    states = ProducerStates()
+    for sequence, timestamp_ms in enumerate([T0 - 5, T0 + 5, T0]):
+        appended(states, header(sequence)._replace(max_timestamp_ms=timestamp_ms), 100 + sequence)
+    entries = list(struct.iter_unpack(">qhiqiqiq", snapshot_of(states)[10:]))
+    assert entries == [
+        (PRODUCER, 0, 0, 100, 0, T0 - 5, -1, -1),
+        (PRODUCER, 0, 1, 101, 0, T0, -1, -1),
+        (PRODUCER, 0, 2, 102, 0, T0, -1, -1),
+    ]
+
+
 @pytest.mark.parametrize("damage", [lambda c: c[:-1], lambda c: b"", lambda c: b"\x00\x02" + c[2:], lambda c: c[:-1] + bytes([c[-1] ^ 1])])
 def test_damaged_snapshot_is_refused(damage: object) -> None:
     states = ProducerStates()
@@ -272,7 +285,7 @@ def test_a_truncation_gives_up_a_snapshot_that_is_being_made() -> None:
 
 
 @given(st.lists(st.tuples(st.integers(1, 3), st.integers(1, 4)), max_size=20))
-def test_snapshots_remember_the_last_batch_of_each(appends: list[tuple[int, int]]) -> None:
+def test_snapshots_remember_the_last_batches_of_each(appends: list[tuple[int, int]]) -> None:
     states = ProducerStates()
     offset = 0
     next_sequence = {1: 0, 2: SEQUENCE_MAX - 3, 3: 7}
@@ -286,5 +299,6 @@ def test_snapshots_remember_the_last_batch_of_each(appends: list[tuple[int, int]
     again = at_once(ProducerStates.from_snapshot(snapshot_of(states), end_offset=0, now_ms=0))
     assert len(again) == len(last)
     for producer, batch in last.items():
+        assert again.get(producer).batches == states.get(producer).batches
         assert again.check(batch) == states.check(batch) is not None
         assert again.check(header(next_sequence[producer], producer=producer)) is None
