@@ -113,6 +113,8 @@ class ConsumerMember(Client):
             return
         offsets = await read_offsets(self, self.group, [(self.topic, partition) for partition in sorted(partitions)])
         if offsets is None:
+            # After that heartbeat, the coordinator may give them to another member at once.
+            self.recorder.disclaim(self.group, self._name, self._places(partitions))
             raise Gone("its offsets are not known")
         self.recorder.end(self.recorder.invoke("reposition", self.process), "ok")
         for partition in sorted(partitions):
