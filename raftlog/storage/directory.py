@@ -21,6 +21,7 @@ from raftlog.slices import in_slices
 from raftlog.storage import checkpoints, inventory
 from raftlog.storage.checkpoints import MetaProperties
 from raftlog.storage.closing import close_together
+from raftlog.storage.damage.ranges import OFFSET_MAX
 from raftlog.storage.departures import Departures
 from raftlog.storage.directory_checkpoints import DirectoryCheckpoints
 from raftlog.storage.directory_names import DELETED_SUFFIX, FUTURE_SUFFIX, STRAY_SUFFIX, find_partitions, is_deleted, unused_name
@@ -154,6 +155,7 @@ class LogDirectory(DirectoryCheckpoints):
         self.futures.update(futures)
         # After a crash, the checkpoints may be older than the removal of a log.
         removed = {name.rpartition(".")[0] for name in names if not clean and name.endswith((DELETED_SUFFIX, STRAY_SUFFIX))}
+        is_taken_over = bool(found) and self._has_foreign_recovery_points()
         if found and not clean:
             logger.info("%s was not closed cleanly: checking %d partitions above their recovery points", self.path, len(found))
         config = TopicConfig.resolve(self._settings, {})  # Until the metadata tells the topics' own.
@@ -171,6 +173,8 @@ class LogDirectory(DirectoryCheckpoints):
             identity = self._identify(name, stored, was_replaced=str(name) in removed)
             files = None if clean else self._files.list(self._path(str(name)))
             directory = self._directory_of(name)
+            # Kafka's cleaner writes its checkpoint after a round, so its gaps can be anywhere.
+            gaps_end = OFFSET_MAX if is_taken_over else self.cleaned_offsets.get(name, 0)
             log = await Log.open(
                 directory,
                 topic_partition=name,
@@ -180,7 +184,7 @@ class LogDirectory(DirectoryCheckpoints):
                 log_start_offset=log_starts.get(name, 0),
                 clean_shutdown=clean,
                 high_watermark=self.high_watermarks.get(name),
-                cleaned_offset=self.cleaned_offsets.get(name, 0),
+                cleaned_offset=gaps_end,
                 is_synced_later=whole is not None and whole.holds(directory.path),
                 is_start_unknown=not log_starts or (had_start and name not in log_starts),
                 identity=identity,
@@ -207,10 +211,32 @@ class LogDirectory(DirectoryCheckpoints):
         for name in names:
             if is_deleted(name):
                 self._background.spawn(self._remove_tree(self._path(name)))
+        if is_taken_over:
+            await self._take_over()
         await self._checkpoint_logs()  # A log may end below its recovery point now.
         for log in self.logs.values():  # The checkpoint now has what these files proved.
             if strays := log.damage.stray_indexes:
                 remove_stray_indexes(self._directory_of(log.topic_partition), strays)
+
+    def _has_foreign_recovery_points(self) -> bool:
+        """True if Apache Kafka or an earlier release has used the directory last."""
+        if not self._recovery_points:
+            return self.inventory is None  # Otherwise the file is damaged, or the logs are new.
+        return not any(self._checkpoints.read_tags[checkpoints.RECOVERY_POINTS].values())
+
+    async def _take_over(self) -> None:
+        """Make the next checkpoints ours. Raises StorageError.
+
+        After that, a start takes a gap above the recovery point for the work of a crash. So the
+        recovery points must pass all closed segments first.
+        """
+        logs = self.logs.values()
+        behind = [log for log in logs if log.flusher.recovery_point < log.segments.bases[-1]]
+        try:
+            await self._for_each(Log.flush, behind)
+        except KafkaStorageError as error:
+            raise StorageError(str(error)) from error
+        self._checkpoints.retag()
 
     def _identify(self, name: TopicPartition, stored: Mapping[str, dict[TopicPartition, int]], *, was_replaced: bool) -> LogIdentity:
         """Return a log's topic id, and remove what the checkpoints in `stored` say about another topic of its name.

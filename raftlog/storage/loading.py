@@ -96,7 +96,7 @@ class Loader:
     log_start_offset: Offset
     clean_shutdown: bool
     high_watermark: Offset | None = None
-    cleaned_offset: Offset = 0  # From the cleaner's checkpoint.
+    cleaned_offset: Offset = 0  # No compaction has come further.
     topic_id: TopicId = NO_UUID
     is_synced_later: bool = False  # After a crash, the caller syncs the whole file system before the log is used.
     segments: list[Segment] = field(default_factory=list)

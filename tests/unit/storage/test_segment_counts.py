@@ -4,11 +4,23 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
+from storage_helpers import TOPIC_ID
 from test_manager import CLUSTER, NAME, fill, manager_in
 
 from raftlog.ids import NO_BROKER_EPOCH, TopicPartition
-from raftlog.storage.checkpoints import CLEAN_SHUTDOWN, CLEANED_OFFSETS, LOG_STARTS, LOGS_WITHOUT_PAUSE_MAX, RECOVERY_POINTS, OffsetCheckpoints
+from raftlog.storage.checkpoints import (
+    CLEAN_SHUTDOWN,
+    CLEANED_OFFSETS,
+    LOG_STARTS,
+    LOGS_WITHOUT_PAUSE_MAX,
+    RECOVERY_POINTS,
+    OffsetCheckpoints,
+    TaggedOffsets,
+    format_offsets,
+    tag_of,
+)
 from raftlog.storage.files import OsFiles
+from raftlog.storage.inventory import INVENTORY
 from raftlog.storage.segment_counts import first_offset_in, lacks_segments, mark_of
 
 
@@ -85,9 +97,26 @@ def test_a_lost_end_does_not_hide_a_hole(tmp_path, is_clean, gap):
     run(main())
 
 
-@pytest.mark.parametrize("is_compacted", [False, True])
-def test_a_crash_does_not_cut_a_log_at_the_gaps_of_kafkas_cleaner(tmp_path, is_compacted):
-    """Kafka was killed after a compaction, and before it saved the recovery points."""
+@pytest.mark.parametrize(
+    ("writer", "is_kept"),
+    [
+        ("raftlog", False),
+        ("raftlog, before its first checkpoint", False),
+        ("raftlog, after a clean stop of Kafka", False),
+        ("raftlog, after a compaction", True),
+        ("Kafka", True),
+        ("Kafka, before its first checkpoint", True),
+    ],
+)
+def test_a_crash_does_not_cut_a_log_at_the_gaps_of_kafkas_cleaner(tmp_path, writer, is_kept):
+    """The recovery point is below the gaps. `writer` has used the directory last."""
+
+    async def start_and_crash():
+        manager = manager_in(tmp_path)
+        await manager.open(CLUSTER, 1)
+        end_offset = manager.logs[NAME].log_end_offset
+        manager.abandon()
+        return end_offset
 
     async def main():
         manager = manager_in(tmp_path)
@@ -95,20 +124,28 @@ def test_a_crash_does_not_cut_a_log_at_the_gaps_of_kafkas_cleaner(tmp_path, is_c
         await fill(manager)
         bases = list(manager.logs[NAME].segments.bases)
         await manager.close(broker_epoch=NO_BROKER_EPOCH)
-        (tmp_path / CLEAN_SHUTDOWN).unlink()
-        (tmp_path / RECOVERY_POINTS).write_text(f"0\n1\n{NAME.topic} {NAME.partition} 0\n")
+        points = tmp_path / RECOVERY_POINTS
+        tags = {NAME: tag_of(TOPIC_ID)}
+        if writer == "raftlog, after a clean stop of Kafka":
+            points.write_text(f"0\n1\n{NAME.topic} {NAME.partition} 30\n")
+            await start_and_crash()
+            tags = TaggedOffsets.parse(points.read_text()).tags
+        (tmp_path / CLEAN_SHUTDOWN).unlink(missing_ok=True)
+        points.write_bytes(format_offsets({NAME: 0}, tags))
+        if writer.startswith("Kafka"):
+            points.write_text(f"0\n1\n{NAME.topic} {NAME.partition} 0\n")
+            (tmp_path / INVENTORY).unlink()
+        if writer.endswith("first checkpoint"):
+            points.write_text("")
+        if writer.endswith("compaction"):
+            (tmp_path / CLEANED_OFFSETS).write_bytes(format_offsets({NAME: bases[-1]}))
         first = tmp_path / str(NAME) / f"{0:020}.log"
         content = first.read_bytes()
         size = len(content) // bases[1]
         first.write_bytes(content[:size] + content[2 * size : 3 * size])  # Offsets 0 and 2 stay.
-        if is_compacted:
-            cleaned = f"0\n1\n{NAME.topic} {NAME.partition} {bases[-1]}\n"
-            (tmp_path / CLEANED_OFFSETS).write_text(cleaned)
-        manager = manager_in(tmp_path)
-        await manager.open(CLUSTER, 1)
-        assert manager.logs[NAME].log_end_offset == (30 if is_compacted else 1)
-        assert (first.stat().st_size == 2 * size) == is_compacted
-        manager.abandon()
+        for _ in range(2):
+            assert await start_and_crash() == (30 if is_kept else 1)
+            assert (first.stat().st_size == 2 * size) == is_kept
 
     run(main())
 
