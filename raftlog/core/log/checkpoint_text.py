@@ -56,7 +56,7 @@ def tags_in(lines: Sequence[str], *, bits: int) -> list[str]:
 def _require_checksum(text: str) -> None:
     """Raise ValueError if the text has a checksum, and it is wrong."""
     parts = text.split("\n", 3)
-    if len(parts) < 3 or not parts[2].endswith((" ", "\t")):
+    if len(parts) < 3 or not parts[2][-1:].isspace():
         return
     parts[2] = parts[2][:-_CHECKSUM_CHARACTERS]
     if with_checksum("\n".join(parts)) != text:
@@ -70,10 +70,13 @@ def parse_checkpoint(text: str) -> list[list[str]]:
 
 def entry_lines(text: str) -> list[str]:
     """Return the line of each entry. As in Kafka, a file without content has none. Raises ValueError."""
-    lines = text.splitlines()
-    if not lines:
+    if not text:
         return []
-    if len(lines) < 2 or lines[0] != "0" or int(lines[1]) != len(lines) - 2:
+    # Only Kafka's line breaks count. One flipped bit can make another one that `splitlines` knows,
+    # or that `int` ignores, and the checksum would be sought in the wrong place.
+    text = text.replace("\r\n", "\n").replace("\r", "\n")
+    lines = text.removesuffix("\n").split("\n")
+    if len(lines) < 2 or lines[0] != "0" or lines[1].strip(" \t") != str(len(lines) - 2):
         raise ValueError("it is not a complete checkpoint of version 0")
     if not text.endswith("\n") and len(lines) > 2:
         raise ValueError("its last entry is cut off")
