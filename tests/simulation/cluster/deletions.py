@@ -7,6 +7,8 @@ The checks follow what Kafka promises in KIP-107:
 - Unlike Kafka, the leader writes its log start offset to disk before it responds, so the deletion survives a crash of the
   leader. Followers write theirs shortly after. A follower that crashes in between may start at a lower offset until it
   learns the new one from a leader. If it becomes leader itself, the partition starts at the lower offset again.
+- The leader stores that offset twice: in the checkpoint, and as the start of its first leader
+  epoch. Either file is enough. A node that has damage in both at once may forget the deletion.
 - No log starts above the requested offset or above the highest high watermark. So no other record is lost, and the check
   for lost writes can ignore everything below.
 - A fetch below the log start offset returns OFFSET_OUT_OF_RANGE.
@@ -27,6 +29,7 @@ from raftlog.server.node import Node
 from raftlog.storage.log import Log
 from raftlog.storage.segments import OFFSET_MAX
 from tests.simulation.cluster.clients import EARLIEST, Client, Consumer, Gone, OutOfRange
+from tests.simulation.cluster.damage.wounds import Wound, Wounds
 from tests.simulation.cluster.fragile import FragileCluster, second_disk
 from tests.simulation.cluster.history import Recorder
 
@@ -35,6 +38,7 @@ NAME: Final = TopicPartition(TOPIC, 0)
 CONFIGS: Final = {"min.insync.replicas": "2", "segment.bytes": "1024"}
 HIGH_WATERMARK: Final = -1
 CHECKPOINT: Final = "log-start-offset-checkpoint"
+EPOCHS: Final = f"{NAME}/leader-epoch-checkpoint"
 LOOK_EVERY_S: Final = 0.05
 BACK_MAX: Final = 12  # How far a reader seeks below the log start. Most of these records are still in the first segment.
 LATE_S: Final = 10.0  # After this time an abandoned request has taken effect, or never will.
@@ -56,9 +60,11 @@ class Asked(NamedTuple):
 class LogStarts:
     """Checks the log start offsets of all nodes while they run."""
 
-    def __init__(self, cluster: FragileCluster, recorder: Recorder) -> None:
+    def __init__(self, cluster: FragileCluster, recorder: Recorder, wounds: Wounds) -> None:
         self._cluster = cluster
         self._recorder = recorder
+        self._wounds = wounds
+        wounds.after_harm.append(self._harmed)
         self._seen: dict[int, tuple[Node, Log, int]] = {}  # The log start offset of each running process. It never moves back.
         self._written: dict[int, int] = {}  # The offset that each node has acknowledged, which survives a crash.
         self._asked_max = 0
@@ -130,12 +136,8 @@ class LogStarts:
         """Check an acknowledged deletion. `mark` is the highest high watermark that any node has shown."""
         if not offset <= low_watermark <= mark:
             self._report(f"a deletion of {NAME} up to {offset} was acknowledged with {low_watermark}; {mark} records were committed")
-        on_disk = self._on_disk(asked.node_id)
-        if on_disk < low_watermark:
-            self._report(
-                f"a deletion of {NAME} up to {low_watermark} was acknowledged; after a crash of node {asked.node_id} it would start at {on_disk}"
-            )
-        self._written[asked.node_id] = max(low_watermark, self._written.get(asked.node_id, 0))
+        if not self._lacks_both_copies(asked.node_id):
+            self._require_written(asked.node_id, low_watermark)
         self.look()
         partition = self._cluster.newest.partition(NAME)
         # A broker that was fenced meanwhile need not have deleted the records.
@@ -158,17 +160,46 @@ class LogStarts:
             return False
         return lifecycle.broker_epoch == self._cluster.newest.brokers[node_id].epoch
 
-    def _on_disk(self, node_id: int) -> int:
-        """Return where the node's log would start after a crash: at the checkpoint's offset or at its first segment."""
+    def _require_written(self, node_id: int, offset: int) -> None:
+        on_disk = self._on_disk(node_id)
+        if on_disk < offset:
+            self._report(f"a deletion of {NAME} up to {offset} was acknowledged; after a crash of node {node_id} it would start at {on_disk}")
+        self._written[node_id] = max(offset, self._written.get(node_id, 0))
+
+    def _harmed(self, wound: Wound) -> None:
+        if self._lacks_both_copies(wound.node_id):
+            self._written.pop(wound.node_id, None)
+
+    def _lacks_both_copies(self, node_id: int) -> bool:
+        directory = self._directory_of(node_id)
+        paths = (f"{directory}/{CHECKPOINT}", f"{directory}/{EPOCHS}")
+        return all(map(self._wounds.is_file_damaged, paths))
+
+    def _directory_of(self, node_id: int) -> str:
+        """Return the log directory that has the node's replica, or an empty string."""
         disk = self._cluster.disks[node_id]
-        directory = next((found for found in (f"/node-{node_id}", second_disk(node_id)) if disk.exists(f"{found}/{NAME}")), "")
+        directories = (f"/node-{node_id}", second_disk(node_id))
+        return next((found for found in directories if disk.exists(f"{found}/{NAME}")), "")
+
+    def _on_disk(self, node_id: int) -> int:
+        """Return where the node's log would start after a crash."""
+        disk = self._cluster.disks[node_id]
+        directory = self._directory_of(node_id)
         if self._cluster.failed_directories.get(node_id) == directory:
             return OFFSET_MAX  # It can't be read now.
         segments = [int(name.removesuffix(".log")) for name in disk.list(f"{directory}/{NAME}") if name.endswith(".log")]
-        path = f"{directory}/{CHECKPOINT}"
-        lines = disk.read(path).decode().splitlines()[2:] if disk.exists(path) else []
-        offsets = [int(line.split()[2]) for line in lines if line.split()[:2] == [TOPIC, "0"]]
+        if self._wounds.is_file_damaged(f"{directory}/{CHECKPOINT}"):
+            epochs = self._entries(node_id, f"{directory}/{EPOCHS}")
+            offsets = [int(start) for _, start in epochs[:1]]
+        else:
+            entries = self._entries(node_id, f"{directory}/{CHECKPOINT}")
+            offsets = [int(entry[2]) for entry in entries if entry[:2] == [TOPIC, "0"]]
         return max(min(segments, default=0), *offsets, 0)
+
+    def _entries(self, node_id: int, path: str) -> list[list[str]]:
+        disk = self._cluster.disks[node_id]
+        lines = disk.read(path).decode().splitlines()[2:] if disk.exists(path) else []
+        return [line.split() for line in lines]
 
     async def check_end(self, offset: int) -> None:
         """Wait until all replicas start exactly at `offset`, where the last deletion was acknowledged."""

@@ -148,7 +148,7 @@ class Run:
         self._wounds = self._nemesis.wounds
         self._damage = DamageWatch(self._cluster, self._wounds)
         self._oracle = _Oracle(self._cluster, self._wounds)
-        self._starts = LogStarts(self._cluster, self._recorder)
+        self._starts = LogStarts(self._cluster, self._recorder, self._wounds)
         watch = Watch(self._cluster)
         self._permissions = Permissions(self._cluster)
         problems: list[str] = []

@@ -57,7 +57,7 @@ class Wound:
 
 
 class Wounds:
-    """`kinds` counts the harms. `before_harm` are called before a segment is damaged."""
+    """`kinds` counts the harms. `before_harm` and `after_harm` are called around each of them."""
 
     def __init__(self, cluster: FragileCluster, kinds: Counter[str]) -> None:
         self.all: list[Wound] = []
@@ -65,6 +65,7 @@ class Wounds:
         self.outdated: set[tuple[int, TopicPartition]] = set()  # Replicas that a scene has taken from an old copy.
         self.given_up: set[TopicPartition] = set()  # Partitions whose loss a scene has accepted.
         self.before_harm: list[Callable[[], object]] = []
+        self.after_harm: list[Callable[[Wound], object]] = []
         self._cluster = cluster
         self._kinds = kinds
 
@@ -84,6 +85,9 @@ class Wounds:
         # A truncation behind the damaged bytes leaves them in the file.
         damaged_part = wound.content[: wound.harm.positions.stop]
         return inode is wound.inode and inode.content.startswith(damaged_part)
+
+    def is_file_damaged(self, path: str) -> bool:
+        return any(wound.path == path and self.is_in_place(wound) for wound in self.all)
 
     def is_damaged(self, directory: str) -> bool:
         """True if the directory of a partition has a damaged segment, or its node knows that records are missing."""
@@ -240,6 +244,8 @@ class Wounds:
         self._kinds[f"{harm.kind} in a segment" if is_segment else "damaged side file"] += 1
         held = f", offsets {batches[0].start_offset} to {batches[-1].end_offset - 1}" if batches else ""
         self._cluster.note(f"damage on node {node_id}: {path}: {harm}{held}")
+        for look_at in self.after_harm:
+            look_at(wound)
 
 
 def _overlap(left: range, right: range) -> bool:
