@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import random
 from collections import Counter
 from unittest.mock import Mock
 
 import pytest
 
+from raftlog.errors import StorageError
 from raftlog.testing.simulation.memory_files import MemoryFiles
 from tests.seeds import seeds
-from tests.simulation.cluster.damage.harms import FLIP, Harm
+from tests.simulation.cluster.damage.harms import BLOCK_BYTES, FLIP, UNREADABLE, Harm, of_file
 from tests.simulation.cluster.damage.scenes import SCENES, Scene
 from tests.simulation.cluster.damage.watch import COPIED, DamageWatch
 from tests.simulation.cluster.damage.wounds import Wounds
@@ -51,6 +53,21 @@ def test_the_checks_know_that_a_truncation_leaves_earlier_damage() -> None:
     for size_bytes, is_in_place in ((60, True), (40, False)):
         disk.open("/node-1/file").truncate(size_bytes)
         assert wounds.is_in_place(wounds.all[0]) == is_in_place
+
+
+@pytest.mark.parametrize("cut_bytes", [0, 10])
+def test_a_bad_block_does_not_take_records_that_are_appended_later(cut_bytes: int) -> None:
+    """Nothing has secured another copy of them."""
+    disk = MemoryFiles()
+    disk.replace("/node-1/file", bytes(72))
+    of_file(72, random.Random(1), kind=UNREADABLE).do(disk, "/node-1/file")
+    file = disk.open("/node-1/file")
+    if cut_bytes:
+        file.truncate(72 - cut_bytes)
+    with pytest.raises(StorageError):
+        file.read_at(0, BLOCK_BYTES)
+    file.write_at(file.size(), (b"later",))
+    assert file.read_at(0, BLOCK_BYTES).endswith(b"later")
 
 
 @pytest.mark.parametrize("is_sent_twice", [False, True])

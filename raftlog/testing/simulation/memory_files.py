@@ -40,7 +40,7 @@ class _Inode:
         self.writes: list[tuple[int, bytes | None]] = []  # (offset, data), or (size, None) for a truncation.
 
     def read(self, offset: int, size_bytes: int, path: str) -> bytes:
-        if self.unreadable and self.is_unreadable(offset, size_bytes):
+        if self.unreadable and self.is_unreadable(offset, size_bytes) and offset < len(self.content):
             raise StorageError(f"can't read {path}: input/output error")
         return bytes(self.content[offset : offset + size_bytes])
 
@@ -152,7 +152,8 @@ class MemoryFile:
         assert size_bytes >= inode.lent_bytes, f"bytes in flight are cut off {self._path}"
         _resize(inode.content, size_bytes)
         inode.reserved_bytes = 0
-        inode.unreadable = range(inode.unreadable.start, min(inode.unreadable.stop, size_bytes))
+        if size_bytes <= inode.unreadable.start:
+            inode.unreadable = range(0)
         inode.writes.append((size_bytes, None))
 
     def reserve(self, size_bytes: int) -> None:

@@ -112,4 +112,7 @@ def of_file(size_bytes: int, chance: random.Random, *, kind: str = "") -> Harm:
     if kind == MISSING:
         return Harm(MISSING, range(size_bytes))
     start = position - position % BLOCK_BYTES
+    if kind == UNREADABLE:
+        # The whole block is bad, also behind the end of the file. An append to it writes it again.
+        return Harm(UNREADABLE, range(start, start + BLOCK_BYTES))
     return Harm(kind, range(start, min(start + BLOCK_BYTES, size_bytes)))
