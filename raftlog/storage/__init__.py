@@ -9,6 +9,7 @@ hangs.py, disk_waits.py     notices a disk that hangs; the operations that wait 
 identity_files.py       checks and repairs meta.properties and the inventory
 file_damage.py, json_checksums.py, bit_flips.py     read damaged files; checksums of small ones; correct one flipped bit
 segment_counts.py       notices segments that somebody has removed
+removed_logs.py         tells a log that the node has removed from one that has vanished
 stray_indexes.py        indexes without a segment, which show a loss that no checkpoint counts
 log.py                  one partition, from opening to close
 appending.py, reading.py, cutting.py    its other methods: append, read, remove records. log_state.py has what they share

@@ -22,7 +22,7 @@ from raftlog.errors import StorageError
 from raftlog.ids import NO_UUID, Offset, TopicName, TopicPartition, format_uuid
 from raftlog.protocol.batches import iterate_headers, parse_header
 from raftlog.storage import checkpoints, held
-from raftlog.storage.directory_names import DELETED_SUFFIX, FILE_NAME_CHARACTERS_MAX, STRAY_SUFFIX
+from raftlog.storage.directory_names import DELETED_SUFFIX, FILE_NAME_CHARACTERS_MAX, STRAY_SUFFIX, UNIQUE_CHARACTERS
 from raftlog.storage.log import Log
 from raftlog.storage.room import SPARE_BYTES
 from raftlog.storage.segment_files import LOG_SUFFIX, file_name
@@ -145,11 +145,16 @@ def describe(log: Log, *, start_offset: Offset, size_bytes: int, reason: str, no
 
 def path_for(log: Log, identity: bytes) -> str:
     """Return the directory for records of this log. The same `identity` gives the same one."""
-    topic, partition = log.topic_partition
-    ending = f"-{partition}.{hashlib.sha256(identity).hexdigest()[:32]}"
-    room = FILE_NAME_CHARACTERS_MAX - len(PREFIX + ending + DELETED_SUFFIX)
+    unique = hashlib.sha256(identity).hexdigest()[:UNIQUE_CHARACTERS]
     log_directory = log.directory.rpartition("/")[0] or "."  # It is spelled as for `find`. `dirname` would drop a slash at its end.
-    return f"{log_directory}/{PREFIX}{topic[:room]}{ending}{STRAY_SUFFIX}"
+    return f"{log_directory}/{stem_for(log.topic_partition)}.{unique}{STRAY_SUFFIX}"
+
+
+def stem_for(name: TopicPartition) -> str:
+    """Return the part before the last dot in the names of a partition's directories."""
+    other_parts = f"{PREFIX}-{name.partition}.{DELETED_SUFFIX}"
+    room = FILE_NAME_CHARACTERS_MAX - UNIQUE_CHARACTERS - len(other_parts)
+    return f"{PREFIX}{name.topic[:room]}-{name.partition}"
 
 
 async def complete(files: Files, path: str, aside: Aside) -> None:
@@ -245,10 +250,16 @@ async def _copy(files: Files, log: Log, path: str, *, start_offset: Offset, end_
 async def remove(files: Files, path: str) -> None:
     """Remove records that were set aside, if they exist. After a crash, the next start of the node finishes it. Raises StorageError."""
     if files.exists(path):
-        await _remove_files(files, _as_deleted(path))
-        await held.rename(files, path, _as_deleted(path))
-        await files.sync_directory_later(_parent(path))
-        await _remove_files(files, _as_deleted(path))
+        await _remove_files(files, await mark_deleted(files, path))
+
+
+async def mark_deleted(files: Files, path: str) -> str:
+    """Give a directory the name of a deleted log, and return its new path. Raises StorageError."""
+    deleted = _as_deleted(path)
+    await _remove_files(files, deleted)
+    await held.rename(files, path, deleted)
+    await files.sync_directory_later(_parent(path))
+    return deleted
 
 
 async def _remove_files(files: Files, path: str) -> None:

@@ -7,7 +7,7 @@ import contextlib
 import heapq
 import logging
 import uuid
-from collections.abc import Awaitable, Callable, Container, Coroutine, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
 from itertools import count, takewhile
 from typing import Any, Final
 
@@ -31,6 +31,7 @@ from raftlog.storage.loading import sync_recovered
 from raftlog.storage.log import Log
 from raftlog.storage.log_identity import LogIdentity, identify
 from raftlog.storage.new_logs import NewLogs
+from raftlog.storage.removed_logs import RemovedLogs
 from raftlog.storage.segment import Segment
 from raftlog.storage.segment_counts import has_unexplained_start, lacks_segments, mark_by_stray_indexes
 from raftlog.storage.stray_indexes import remove_stray_indexes
@@ -154,7 +155,7 @@ class LogDirectory(DirectoryCheckpoints):
         found, futures = find_partitions(self._files, self.path, names)
         self.futures.update(futures)
         # After a crash, the checkpoints may be older than the removal of a log.
-        removed = {name.rpartition(".")[0] for name in names if not clean and name.endswith((DELETED_SUFFIX, STRAY_SUFFIX))}
+        removed = RemovedLogs(self._files, self.path, () if clean else names)
         is_taken_over = bool(found) and self._has_foreign_recovery_points()
         if found and not clean:
             logger.info("%s was not closed cleanly: checking %d partitions above their recovery points", self.path, len(found))
@@ -170,7 +171,7 @@ class LogDirectory(DirectoryCheckpoints):
 
         async def open_one(name: TopicPartition) -> None:
             had_start = name in log_starts
-            identity = self._identify(name, stored, was_replaced=str(name) in removed)
+            identity = self._identify(name, stored, was_replaced=name in removed)
             files = None if clean else self._files.list(self._path(str(name)))
             directory = self._directory_of(name)
             # Kafka's cleaner writes its checkpoint after a round, so its gaps can be anywhere.
@@ -208,11 +209,11 @@ class LogDirectory(DirectoryCheckpoints):
         self._find_losses(recovery_points, removed=removed)
         if self.doubted:  # Before the checkpoint forgets it.
             await self.write_inventory((self.inventory or inventory.Inventory()).doubting(map(str, self.doubted)))
-        for name in names:
-            if is_deleted(name):
-                self._background.spawn(self._remove_tree(self._path(name)))
         if is_taken_over:
             await self._take_over()
+        for name in names:
+            if is_deleted(name):
+                self._background.spawn(self.remove_tree(self._path(name)))
         await self._checkpoint_logs()  # A log may end below its recovery point now.
         for log in self.logs.values():  # The checkpoint now has what these files proved.
             if strays := log.damage.stray_indexes:
@@ -274,9 +275,9 @@ class LogDirectory(DirectoryCheckpoints):
             if number := stored.get(log.topic_partition):
                 log.restore_topic_id(uuid.UUID(int=number))
 
-    def _find_losses(self, recovery_points: Mapping[TopicPartition, Offset], *, removed: Container[str]) -> None:
+    def _find_losses(self, recovery_points: Mapping[TopicPartition, Offset], *, removed: RemovedLogs) -> None:
         """Compare the logs with the checkpoint. A clean stop no longer vouches for a directory from which something was removed."""
-        self.vanished = {name: offset for name, offset in recovery_points.items() if name not in self.logs and str(name) not in removed}
+        self.vanished = {name: offset for name, offset in recovery_points.items() if name not in self.logs and name not in removed}
         self.shortened = [name for name, log in self.logs.items() if log.log_end_offset < recovery_points.get(name, 0)]
         doubtful = () if self.inventory is None else self.inventory.doubtful
         self.trusted_before = {name for name in self.exchanged if str(name) not in doubtful}
@@ -365,7 +366,7 @@ class LogDirectory(DirectoryCheckpoints):
 
     def delete(self, name: TopicPartition) -> None:
         """See `LogManager.delete`."""
-        self._background.spawn(self._remove_tree(self._take_out(name, DELETED_SUFFIX)))
+        self._background.spawn(self.remove_tree(self._take_out(name, DELETED_SUFFIX)))
 
     def set_aside(self, name: TopicPartition) -> None:
         """See `LogManager.set_aside`."""
@@ -469,7 +470,7 @@ class LogDirectory(DirectoryCheckpoints):
         """Remove the files of a log that has moved away, once the new name is on disk. Raises KafkaStorageError."""
         log = self._left.pop(name, None)
         if log is not None:
-            self._background.spawn(self._remove_tree(self._rename(log, DELETED_SUFFIX)))
+            self._background.spawn(self.remove_tree(self._rename(log, DELETED_SUFFIX)))
 
     def drop_future(self, name: TopicPartition) -> None:
         """Forget a log that was to be moved here, and remove its files in the background."""
@@ -479,16 +480,24 @@ class LogDirectory(DirectoryCheckpoints):
         if isinstance(future, Log):
             future.abandon()
         if future is not None:
-            self._background.spawn(self._remove_tree(future.directory if isinstance(future, Log) else future))
+            self._background.spawn(self.remove_tree(future.directory if isinstance(future, Log) else future))
 
-    async def _remove_tree(self, path: str) -> None:
-        """Remove a deleted log file by file, off the event loop: some disks take milliseconds even for a small one."""
+    async def record_removal(self, path: str) -> bool:
+        """Let the checkpoint drop the log that was renamed to `path`. See removed_logs.py.
+
+        Return False if the directory is offline. Then `path` must stay as it is.
+        """
         await self.departures.wait_for(path)
         try:
-            await self.checkpoint_recovery_points()  # Otherwise the log would look as if it had vanished, after a crash.
-            await self._files.sync_directory_later(self.path)
+            await self.checkpoint_recovery_points()
+            await self.sync_names()
         except StorageError as error:  # Other logs rely on these, too.
             self.fail(error)
+        return self.failure is None
+
+    async def remove_tree(self, path: str) -> None:
+        """Remove a deleted log file by file, off the event loop: some disks take milliseconds even for a small one."""
+        if not await self.record_removal(path):
             return
         try:
             for name in self._files.list(path):

@@ -16,6 +16,7 @@ DELETED_SUFFIX: Final = "-delete"
 STRAY_SUFFIX: Final = "-stray"
 FUTURE_SUFFIX: Final = "-future"  # A log that is being copied from another directory.
 FILE_NAME_CHARACTERS_MAX: Final = 255
+UNIQUE_CHARACTERS: Final = 32  # The hex digits before an ending.
 _PARTITION_DIRECTORY: Final = re.compile(r"([a-zA-Z0-9._-]+)-(\d+)")
 _DELETED_DIRECTORY: Final = re.compile(rf".+\.[0-9a-f]+{DELETED_SUFFIX}")
 _FUTURE_DIRECTORY: Final = re.compile(rf"([a-zA-Z0-9._-]+)-(\d+)\.[0-9a-f]{{32}}{FUTURE_SUFFIX}")
@@ -35,8 +36,12 @@ def is_deleted(name: str) -> bool:
 
 def unused_name(name: TopicPartition, unique: uuid.UUID, ending: str) -> str:
     """Return the name for a log that is not in use, with Kafka's ending for its state."""
-    suffix = f".{unique.hex}{ending}"
-    return str(name)[: FILE_NAME_CHARACTERS_MAX - len(suffix)] + suffix
+    return f"{unused_stem(name, ending)}.{unique.hex}{ending}"
+
+
+def unused_stem(name: TopicPartition, ending: str) -> str:
+    """Return the part of `unused_name` before its last dot."""
+    return str(name)[: FILE_NAME_CHARACTERS_MAX - UNIQUE_CHARACTERS - len(f".{ending}")]
 
 
 def find_partitions(files: Files, directory: str, names: Iterable[str]) -> tuple[list[TopicPartition], dict[TopicPartition, str]]:

@@ -329,9 +329,9 @@ class SetAside(OccasionalWork):
                 await (self._judge_cancelled() if self._cancelled.copies else self._judge_dropped())
                 continue
             path, found = self._incomplete.popitem()
-            await self._wait_for(path)
             try:
-                await aside.complete(self._files, path, found)
+                if await self._directory_with(path).record_removal(path):
+                    await aside.complete(self._files, path, found)
             except StorageError as error:
                 logger.warning("the records in %s get their description at the next start: %s", path, error)
 
@@ -353,15 +353,16 @@ class SetAside(OccasionalWork):
             del self._dropped.copies[path]
         await asyncio.gather(*map(self._delete, needless))
 
-    async def _wait_for(self, path: str) -> None:
-        """Return when a log that was set aside as a whole has its new name."""
-        for directory in self._logs.directories:
-            await directory.departures.wait_for(path)
+    def _directory_with(self, path: str) -> LogDirectory:
+        parent = path.rpartition("/")[0]
+        return next(each for each in self._logs.directories if each.path == parent)
 
     async def _delete(self, path: str) -> None:
-        await self._wait_for(path)
+        directory = self._directory_with(path)
+        await directory.departures.wait_for(path)
         try:
-            await aside.remove(self._files, path)
+            if self._files.exists(path):
+                await directory.remove_tree(await aside.mark_deleted(self._files, path))
         except StorageError as error:
             logger.warning("%s stays on disk until the next start: %s", path, error)
 

@@ -18,6 +18,9 @@ from raftlog.core.metadata.image import MetadataImage, difference
 from raftlog.core.metadata.replay import apply_batch
 from raftlog.environment import Space
 from raftlog.errors import StorageError
+from raftlog.ids import TopicPartition
+from raftlog.storage import aside
+from raftlog.storage.directory_names import unused_stem
 from tests.waiting import WAIT_S, until
 
 Story = Callable[[Controller, Broker, Broker], Awaitable[None]]
@@ -337,5 +340,69 @@ def test_a_replica_that_is_moved_away_while_it_waits_for_room_keeps_its_log(tmp_
         await until(lambda: two.manager.aside.waiting)
         controller.change(0, leader=1, replicas=(1,))
         assert two.log() is None and kept(tmp_path) == ["a"] and not two.manager.aside.waiting
+
+    run(tmp_path, story)
+
+
+@pytest.mark.parametrize("fate", ["deleted", "kept"])
+@pytest.mark.parametrize("checkpoint", ["hangs", "fails"])
+def test_a_log_that_was_moved_away_has_not_vanished_if_a_crash_comes_before_the_checkpoint(
+    tmp_path: pathlib.Path, fate: str, checkpoint: str
+) -> None:
+    async def never_write(*_: object) -> None:
+        if checkpoint == "fails":
+            raise StorageError("no space left on device")
+        await asyncio.Event().wait()
+
+    async def story(controller: Controller, one: Broker, two: Broker) -> None:
+        directory = two.logs.directories[0]
+        await directory.checkpoint_recovery_points()
+        directory._checkpoints.write = never_write
+        controller.change(0, isr=(1,), replicas=(2, 1), adding_replicas=(2,), removing_replicas=(1,))
+        if fate == "kept":
+            await one.kill()
+        controller.change(0, isr=(1,), replicas=(1,), adding_replicas=(), removing_replicas=())
+        await until(lambda: not two.manager.aside._cancelled.copies)
+        await asyncio.sleep(0.2)  # Time enough to remove or to describe the directory too early.
+        await two.kill()
+
+        two = await Broker(tmp_path, 2, controller).open()
+        assert not two.logs.directories[0].vanished
+        await two.close()
+
+    run(tmp_path, story)
+
+
+@pytest.mark.parametrize("how", ["deleted", "set aside"])
+def test_a_removed_log_with_a_long_name_has_not_vanished(tmp_path: pathlib.Path, how: str) -> None:
+    name = TopicPartition("long" * 60, 0)
+
+    async def story(controller: Controller, _one: Broker, two: Broker) -> None:
+        controller.create_topic(name.topic, (2,), topic_id=uuid.UUID(int=777))
+        await until(lambda: two.logs.get(name) is not None)
+        directory = two.logs.directories[0]
+        await directory.checkpoint_recovery_points()
+        await two.kill()
+        stem = unused_stem(name, "-delete") if how == "deleted" else aside.stem_for(name)
+        renamed = f"{directory.path}/{stem}.{'0' * 32}-delete"
+        two.environment.files.rename(f"{directory.path}/{name}", renamed)
+
+        two = await Broker(tmp_path, 2, controller).open()
+        assert not two.logs.directories[0].vanished
+        await two.close()
+
+    run(tmp_path, story)
+
+
+def test_records_set_aside_earlier_do_not_explain_a_missing_log(tmp_path: pathlib.Path) -> None:
+    async def story(controller: Controller, _one: Broker, two: Broker) -> None:
+        await aside.copy_tail(two.environment.files, two.log(), 0, reason="a test", now_ms=0)
+        await two.logs.directories[0].checkpoint_recovery_points()
+        await two.kill()
+        shutil.rmtree(tmp_path / "broker-2" / "t-0")
+
+        two = await Broker(tmp_path, 2, controller).open()
+        assert T0 in two.logs.directories[0].vanished
+        await two.close()
 
     run(tmp_path, story)
