@@ -555,7 +555,8 @@ class LogDirectory(DirectoryCheckpoints):
         clock = self._environment.clock
         deadline_ms = clock.monotonic_ms() + within_ms
         in_time = takewhile(lambda _: clock.monotonic_ms() <= deadline_ms, sorted(names))
-        await self._for_each(lambda name: self._flush(self.logs.get(name)), in_time)
+        logs = map(self.logs.get, in_time)
+        await self._for_each(lambda log: self._flush(log, Log.flush_completely), logs)
 
     async def _flush(self, log: Log | None, how: Callable[[Log], Awaitable[None]] = lambda log: log.flush()) -> None:
         if log is None:

@@ -204,6 +204,13 @@ class Log(LogAppends, LogRebuilds, TieredLog):
                 if not self.segments.is_abandoned:  # Else the files may be gone, and nobody relies on them.
                     raise self._fail(error) from error
 
+    async def flush_completely(self) -> None:
+        """Repeat `flush`, which gives up if segments are removed or replaced meanwhile."""
+        changes = None
+        while changes != self.segments.changes:
+            changes = self.segments.changes
+            await self.flush()
+
     def _suspect_missing(self, segment: Segment) -> None:
         self.suspect(segment.base_offset, f"{segment.path()} is missing", is_confirmed=True)
 

@@ -154,6 +154,32 @@ def test_a_deletion_survives_a_crash_that_also_loses_the_checkpoint(tmp_path: pa
     asyncio.run(main())
 
 
+def test_the_leader_epochs_get_the_start_although_segments_go_during_the_flush(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def main() -> None:
+        async with one_broker(tmp_path) as (controller, broker):
+            controller.create_topic("t", (1,))
+            await until(lambda: broker.manager.is_leader(T0))
+            log = broker.log()
+            broker.manager.append(T0, batch("a", "b"), acks=1, timeout_ms=0)
+            log.roll()
+            broker.manager.append(T0, batch("c", "d", "e"), acks=1, timeout_ms=0)
+            await until(lambda: log.flusher.recovery_point >= 2)
+            write_checkpoints = log.flusher.write_checkpoints
+
+            async def meet_the_retention_check() -> None:
+                await write_checkpoints()
+                log.delete_old_segments(now_ms=0, high_watermark=5)
+
+            monkeypatch.setattr(log.flusher, "write_checkpoints", meet_the_retention_check)
+            assert await delete(broker, ("t", 0, 3)) == [(3, ErrorCode.none)]
+            assert log.segments.bases[0] == 2
+            await broker.kill()
+            (tmp_path / "broker-1" / "log-start-offset-checkpoint").unlink()
+            assert starts(await Broker(tmp_path, 1, controller).join(epoch=11)) == [3]
+
+    asyncio.run(main())
+
+
 def test_slow_flushes_of_many_logs_do_not_outlast_the_request(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async def main() -> None:
         async with one_broker(tmp_path) as (controller, broker):
