@@ -192,6 +192,8 @@ class LogDirectory(DirectoryCheckpoints):
             )
             self._add(log)
             point, cleaned = recovery_points.get(name, 0), self.cleaned_offsets.get(name, 0)
+            if is_taken_over and not clean:
+                log.damage.doubt_gaps_above(max(point, cleaned))
             if name in counts and lacks_segments(log, counts[name], recovery_point=point, names=files, cleaned_offset=cleaned):
                 self.holed[name] = counts[name]
             elif not clean and (mark := mark_by_stray_indexes(log)) is not None:
@@ -229,11 +231,13 @@ class LogDirectory(DirectoryCheckpoints):
         """Make the next checkpoints ours. Raises StorageError.
 
         After that, a start takes a gap above the recovery point for the work of a crash. So the
-        recovery points must pass all closed segments first.
+        recovery points must pass all closed segments first. What this start has found is saved
+        before, because the next one does not look below them.
         """
         logs = self.logs.values()
         behind = [log for log in logs if log.flusher.recovery_point < log.segments.bases[-1]]
         try:
+            await self._for_each(Log.save_damage, logs)
             await self._for_each(Log.flush, behind)
         except KafkaStorageError as error:
             raise StorageError(str(error)) from error

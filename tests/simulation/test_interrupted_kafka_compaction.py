@@ -1,10 +1,12 @@
-"""The only replica starts on a log that Apache Kafka was compacting. Under the virtual clock.
+"""A replica starts on a log that Apache Kafka may have been compacting. Under the virtual clock.
 
 Kafka replaces segments one by one, and writes the cleaner's checkpoint when all are done. It writes
 the recovery points once a minute, and at a clean stop.
 """
 
 from __future__ import annotations
+
+import asyncio
 
 import pytest
 
@@ -32,11 +34,11 @@ ROUNDS = {
 }
 
 
-async def leave_as_kafka(scene: Scene, removed: set[int], *, is_clean: bool, point: int) -> None:
+async def leave_as_kafka(scene: Scene, removed: set[int], *, is_clean: bool, point: int, node_id: int = 1) -> None:
     """Stop the node, and change its files to what Kafka leaves."""
-    paths = [segment.path() for segment, _ in scene.log().segments.rolled()]
-    await scene.cluster.stop(1)
-    disk = scene.cluster.disks[1]
+    paths = [segment.path() for segment, _ in scene.log(node_id).segments.rolled()]
+    await scene.cluster.stop(node_id)
+    disk = scene.cluster.disks[node_id]
     partition = paths[0].rpartition("/")[0]
     directory = partition.rpartition("/")[0]
     for path in paths:
@@ -93,4 +95,56 @@ async def test_a_gap_is_damage_in_a_topic_without_compaction(scene: Scene) -> No
     await scene.until(lambda: scene.log().damage.has_no_copy)
     assert [(each.start_offset, each.end_offset) for each in scene.log().damage.ranges] == [(2, 3)]
     assert await scene.read(3) == scene.written[3:]
+    forget_damage_errors(scene)
+
+
+@pytest.mark.parametrize("policy", ["compact", "delete"])
+@pytest.mark.parametrize("crashes_again", [False, True])
+@on_stage(3, **SETTINGS)
+async def test_other_replicas_fill_a_gap(scene: Scene, policy: str, crashes_again: bool) -> None:
+    """A power loss leaves the same files as a compaction."""
+    await scene.create(1, 2, 3, **COMPACTED | {"cleanup_policy": policy})
+    await scene.write(COUNT, key=b"key")
+    await leave_as_kafka(scene, {6, 7, 8}, is_clean=False, point=3, node_id=2)
+    if crashes_again:
+        await scene.cluster.stop(1)  # Without the controller, the start only opens the logs.
+        scene.cluster.start(2)
+        await asyncio.sleep(3)
+        await scene.cluster.kill(2, power_loss=True)
+        await scene.start(1)
+    await scene.start(2)
+    await scene.until(lambda: scene.isr() == {1, 2, 3} and not scene.log(2).damage)
+    await scene.move_to(2, 1, 3)
+    assert await scene.read() == scene.written
+    forget_damage_errors(scene)
+
+
+@on_stage(3, **SETTINGS)
+async def test_a_leader_with_a_gap_copies_from_a_follower(scene: Scene) -> None:
+    await scene.create(1, 2, 3, **COMPACTED)
+    await scene.write(COUNT, key=b"key")
+    await leave_as_kafka(scene, {3, 4, 5}, is_clean=False, point=0, node_id=3)
+    await leave_as_kafka(scene, set(), is_clean=False, point=0, node_id=2)
+    await leave_as_kafka(scene, {6, 7, 8}, is_clean=False, point=0, node_id=1)
+    await scene.start(1, 2, 3)
+    await scene.until(lambda: scene.isr() == {1, 2, 3})
+    await scene.until(lambda: not any(scene.log(node_id).damage for node_id in (1, 2, 3)))
+    for replicas in ((1, 2, 3), (3, 2, 1)):
+        await scene.move_to(*replicas)
+        assert await scene.read() == scene.written
+    forget_damage_errors(scene)
+
+
+@on_stage(3, **SETTINGS)
+async def test_replicas_keep_their_records_if_all_have_a_gap(scene: Scene) -> None:
+    removed = {3, 4, 5}
+    await scene.create(1, 2, 3, **COMPACTED)
+    await scene.write(COUNT, key=b"key")
+    for node_id in (3, 2, 1):
+        await leave_as_kafka(scene, removed, is_clean=False, point=0, node_id=node_id)
+    await scene.start(1, 2, 3)
+    await scene.until(lambda: scene.isr() == {1, 2, 3} and scene.log().damage.has_no_copy)
+    await scene.cluster.nodes[1].broker.repairs.accept_loss(Selection(TOPIC))
+    await scene.until(lambda: not any(scene.log(node_id).damage for node_id in (1, 2, 3)))
+    assert await scene.read() == [record for record in scene.written if record[0] not in removed]
     forget_damage_errors(scene)

@@ -102,6 +102,10 @@ class MissingLogs(OccasionalWork):
                 await self._judge_identity(directory, log, image.topics[name.topic].topic_id)
                 if not self._kept_checksums:
                     lost_segments.forget_layouts(log)
+                if log.damage.is_doubtful:
+                    config = TopicConfig.resolve(settings, image.topic_configs(name.topic))
+                    if not config.compacts or len(state.replicas) == 1:
+                        log.damage.end_doubt_of_gaps()  # An inspection finds all that can be known.
                 lost_segments.doubt_exchanged(log)
                 if log.topic_id == image.topics[name.topic].topic_id:
                     lost_segments.close_false_epoch(log, leader_epoch=state.leader_epoch)

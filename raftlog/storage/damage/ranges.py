@@ -23,6 +23,7 @@ from raftlog.storage.handles import PartitionDirectory
 DAMAGE_FILE: Final = "raftlog-damage.json"
 DAMAGED_SUFFIX: Final = ".damaged"  # A damaged file that is kept: `NAME.TIME_MS.damaged`.
 OFFSET_MAX: Final = 2**63 - 1
+UNEXPLAINED_GAP: Final = "a crash of Apache Kafka or an earlier release may have lost these offsets"
 
 logger = logging.getLogger(__name__)
 
@@ -142,6 +143,19 @@ class LogDamage:
             )
         )
         self.replay_from(offsets.start)
+
+    def doubt_gaps_above(self, offset: Offset) -> None:
+        """Doubt the suspected gaps above `offset`, which compaction or a power loss has made.
+
+        An inspection would take each gap of a compacted log for compaction.
+        """
+        for found in self.ranges:
+            if found.end_offset > offset and not found.is_confirmed:
+                self.doubt(found.offsets, UNEXPLAINED_GAP)
+
+    def end_doubt_of_gaps(self) -> None:
+        """Undo `doubt_gaps_above`."""
+        self._set(found for found in self.ranges if found.reason != UNEXPLAINED_GAP)
 
     def add(self, found: DamagedRange) -> None:
         if found not in self.ranges:
