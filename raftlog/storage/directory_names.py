@@ -41,7 +41,11 @@ def unused_name(name: TopicPartition, unique: uuid.UUID, ending: str) -> str:
 
 def unused_stem(name: TopicPartition, ending: str) -> str:
     """Return the part of `unused_name` before its last dot."""
-    return str(name)[: FILE_NAME_CHARACTERS_MAX - UNIQUE_CHARACTERS - len(f".{ending}")]
+    room = FILE_NAME_CHARACTERS_MAX - UNIQUE_CHARACTERS - len(f".{ending}")
+    if ending == FUTURE_SUFFIX:
+        return str(name)[:room]  # With its partition, a start would take it for another topic's.
+    partition = f"-{name.partition}"
+    return name.topic[: room - len(partition)] + partition
 
 
 def find_partitions(files: Files, directory: str, names: Iterable[str]) -> tuple[list[TopicPartition], dict[TopicPartition, str]]:

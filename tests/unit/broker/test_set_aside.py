@@ -20,7 +20,9 @@ from raftlog.environment import Space
 from raftlog.errors import StorageError
 from raftlog.ids import TopicPartition
 from raftlog.storage import aside
-from raftlog.storage.directory_names import unused_stem
+from raftlog.storage.directory_names import unused_name, unused_stem
+from raftlog.storage.removed_logs import RemovedLogs
+from raftlog.testing.simulation.memory_files import MemoryFiles
 from tests.waiting import WAIT_S, until
 
 Story = Callable[[Controller, Broker, Broker], Awaitable[None]]
@@ -406,3 +408,13 @@ def test_records_set_aside_earlier_do_not_explain_a_missing_log(tmp_path: pathli
         await two.close()
 
     run(tmp_path, story)
+
+
+def test_a_deleted_log_with_a_long_name_does_not_explain_another_partition() -> None:
+    deleted = TopicPartition("long" * 60, 0)
+    renamed = unused_name(deleted, uuid.UUID(int=1), "-delete")
+    assert len(renamed) == 255
+    assert renamed.rpartition(".")[0].endswith("-0")  # Otherwise Apache Kafka does not start.
+    removed = RemovedLogs(MemoryFiles(), "/data", [renamed])
+    assert deleted in removed
+    assert deleted._replace(partition=1) not in removed
