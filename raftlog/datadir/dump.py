@@ -288,7 +288,8 @@ def _dump_fixed(path: str, layout: struct.Struct, entry_of: Callable[[tuple[Any,
 
 
 def _dump_producers(path: str) -> Iterator[Entry]:
-    content = _small(path)
+    with open(path, "rb", opener=open_file) as file:
+        content = file.read()  # The CRC covers all of it.
     try:
         states = at_once(ProducerStates.from_snapshot(content, end_offset=0, now_ms=0))
     except ValueError as error:

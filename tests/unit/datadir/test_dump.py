@@ -82,6 +82,13 @@ def test_batches_and_records(tmp_path: Path) -> None:
     assert (late[0]["base_offset"], late[1]["offset"]) == (4, 5)
 
 
+def test_a_large_snapshot_is_no_damage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("raftlog.datadir.dump._TEXT_BYTES_MAX", 20)
+    records = keyed((b"k", b"v"), producer_id=9, producer_epoch=1, base_sequence=0)
+    path = write_log(tmp_path / "t-0", records)
+    assert [entry["type"] for entry in entries(path.parent / f"{1:020d}.snapshot")] == ["producer"]
+
+
 def test_indexes_snapshots_and_checkpoints(tmp_path: Path) -> None:
     path = write_log(tmp_path / "t-0", *(keyed((b"k", b"v"), producer_id=9, producer_epoch=1, base_sequence=number) for number in range(4)))
     directory = path.parent
