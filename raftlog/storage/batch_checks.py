@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator
+from collections.abc import Generator, Iterator
 
 from raftlog.core.log.epochs import NO_OFFSET, EpochCache
 from raftlog.core.log.placeholders import is_missing
@@ -11,6 +11,27 @@ from raftlog.errors import CorruptMessage
 from raftlog.ids import NO_LEADER_EPOCH, Offset
 from raftlog.protocol.batches import PREFIX_BYTES, BatchHeader, verify
 from raftlog.storage.damage.inspection import BATCHES_PER_SLICE, MISSING_REASON, NEVER, has_known_epoch
+
+
+def ascending_batches(batches: Buffer, start_offset: Offset) -> Iterator[tuple[BatchHeader, memoryview]]:
+    """Yield the batches of a read from `start_offset`, each with a right CRC and a later offset.
+
+    This is for a walk through a damaged log, which may have placeholders and unknown epochs. A
+    damaged length or offset must not make it stand still or go back.
+
+    Raises CorruptMessage, UnsupportedForMessageFormat.
+    """
+    view = memoryview(batches)
+    position = 0
+    next_offset = start_offset
+    while position < len(view):
+        header = verify(view, position)
+        first_new_offset = header.base_offset if position else header.last_offset
+        if first_new_offset < next_offset:
+            raise CorruptMessage(f"offset {header.base_offset} follows offset {next_offset - 1}")
+        yield header, view[position : position + header.size_bytes]
+        position += header.size_bytes
+        next_offset = header.end_offset
 
 
 class BatchCheck:

@@ -9,9 +9,10 @@ from raftlog.core.log.producers import ProducerStates
 from raftlog.environment import Buffer
 from raftlog.errors import CorruptMessage, StorageError, UnsupportedForMessageFormat
 from raftlog.ids import NO_UUID, LeaderEpoch, Offset
-from raftlog.protocol.batches import BatchHeader, iterate_batches, verify
+from raftlog.protocol.batches import BatchHeader
 from raftlog.slices import in_slices, others_run
 from raftlog.storage import checkpoints
+from raftlog.storage.batch_checks import ascending_batches
 from raftlog.storage.checkpoints import RebuiltFile
 from raftlog.storage.damage.epoch_scan import epochs_in
 from raftlog.storage.damage.inspection import Inspection
@@ -276,8 +277,7 @@ class LogRebuilds(LogReads):
             batches = await self.segments.read_cold(offset, CHUNK_BYTES, None, True)
             if not len(batches):
                 raise CorruptMessage(f"offset {offset} can't be read")
-            for _, batch in iterate_batches(batches):
-                verify(batch)
+            checked = list(ascending_batches(batches, offset))
         except EndsEarly as early:
             if changes == self.segments.changes:
                 await self._require_valid_end(early)
@@ -289,7 +289,7 @@ class LogRebuilds(LogReads):
         if changes != self.segments.changes:
             return offset
         now_ms = self._clock.expiry_ms()
-        for header, batch in iterate_batches(batches):
+        for header, batch in checked:
             offset = header.end_offset
             if is_missing(header):
                 missing = range(header.base_offset, header.end_offset)

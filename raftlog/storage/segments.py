@@ -10,7 +10,9 @@ from zlib import crc32
 from raftlog.config.topic import TopicConfig
 from raftlog.core.log.transactions import AbortedTransaction
 from raftlog.environment import Buffer, Clock
+from raftlog.errors import CorruptMessage
 from raftlog.ids import Offset
+from raftlog.protocol.batches import parse_header
 from raftlog.storage import held
 from raftlog.storage.handles import PartitionDirectory
 from raftlog.storage.segment import BEHIND, Segment
@@ -121,6 +123,7 @@ class LogSegments:
             await self.load_indexes(segment)
             data = await run_cold(segment, segment.read(start_offset, size_bytes_max, segment_end, minimum_one_batch))
             if data is not BEHIND:
+                _require_progress(data, start_offset)
                 return data
             if segment.is_removed:
                 break
@@ -381,3 +384,12 @@ class LogSegments:
         for segment in self._segments:
             segment.is_removed = True
         self.close()
+
+
+def _require_progress(batches: Buffer, start_offset: Offset) -> None:
+    """Raise CorruptMessage if a reader would have to ask for `start_offset` again."""
+    if not len(batches):
+        return
+    first = parse_header(batches)
+    if first.size_bytes > len(batches) or first.end_offset <= start_offset:
+        raise CorruptMessage(f"the batch at offset {start_offset} has a wrong length or offset")

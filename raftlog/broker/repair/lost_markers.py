@@ -15,9 +15,10 @@ from raftlog.core.log.producers import ProducerState, ProducerStates
 from raftlog.environment import Buffer
 from raftlog.errors import CorruptMessage, OffsetOutOfRange, UnsupportedForMessageFormat
 from raftlog.ids import Offset, ProducerId
-from raftlog.protocol.batches import EPOCH_END, BatchHeader, iterate_batches, parse_header, patch, verify
+from raftlog.protocol.batches import EPOCH_END, BatchHeader, parse_header, patch
 from raftlog.protocol.control_records import encode_end_marker
 from raftlog.slices import others_run
+from raftlog.storage.batch_checks import ascending_batches
 from raftlog.storage.damage.salvage import Salvaged
 from raftlog.storage.log import Log
 from raftlog.storage.markers import end_marker
@@ -147,8 +148,8 @@ class LostMarkers:
                 )
                 if not len(batches):
                     return
-                for header, batch in iterate_batches(batches):
-                    yield verify(batch), batch
+                for header, batch in ascending_batches(batches, offset):
+                    yield header, batch
                     offset = header.end_offset
                 await others_run()
 

@@ -20,6 +20,7 @@ DIRECTORY = "/data/flights-3"
 FIRST = f"{DIRECTORY}/00000000000000000000"
 SIZE = len(idempotent(0))
 OFFSET_END = 8  # The base offset ends at this byte of a batch.
+LENGTH_END = 12
 EPOCH_END = 16
 EPOCHS = [(2, 0), (3, 3)]
 
@@ -165,6 +166,37 @@ def test_a_placeholder_for_deleted_offsets_does_not_end_the_log() -> None:
     log = open_log(files, recovery_point=5, log_start_offset=2)
     assert log.log_end_offset == 7
     assert log.epochs.entries() == [(2, 2), (3, 3)]
+
+
+def opened_with_unnoticed_flip(position: int, *, bit: int) -> Log:
+    files = MemoryFiles()
+    run(written(files).close())
+    log = open_log(files, recovery_point=7, clean_shutdown=True)
+    file = files.open(f"{FIRST}.log")
+    file.write_at(position, [bytes([file.read_at(position, 1)[0] ^ 1 << bit])])
+    return log
+
+
+@pytest.mark.timeout(30)
+@pytest.mark.parametrize(
+    ("position", "bit"),
+    [
+        pytest.param(4 * SIZE + LENGTH_END - 2, 0, id="a length beyond the file"),
+        pytest.param(4 * SIZE + OFFSET_END - 1, 2, id="an earlier offset in the last batch"),
+        pytest.param(2 * SIZE + OFFSET_END - 1, 1, id="an earlier offset between two batches"),
+    ],
+)
+def test_a_replay_stops_at_a_damaged_header(position: int, bit: int) -> None:
+    log = opened_with_unnoticed_flip(position, bit=bit)
+    with pytest.raises(RecordsDamaged):
+        run(log.replay_from(0))
+    assert log.damage
+
+
+def test_a_read_that_passes_damage_gets_no_part_of_a_batch() -> None:
+    log = opened_with_unnoticed_flip(4 * SIZE + LENGTH_END - 2, bit=0)
+    with pytest.raises(RecordsDamaged, match="offset 4 has a wrong length"):
+        run(log.read_cold(4, size_bytes_max=2**20, end_offset=7, passes_damage=True))
 
 
 def opened_with_unnoticed_cut() -> Log:
