@@ -121,11 +121,16 @@ def terminal_width() -> int:
     return shutil.get_terminal_size().columns
 
 
+def is_at_terminal() -> bool:
+    """True if a user can see a question and answer it."""
+    return sys.stdin is not None and sys.stdin.isatty() and sys.stderr.isatty()
+
+
 def confirm(question: str, *, yes: bool) -> None:
     """Ask the user at the terminal. Scripts are not asked, but `n` or `no` on their input counts. Raises ClientError if the answer is no."""
     if yes:
         return
-    if sys.stdin is not None and sys.stdin.isatty() and sys.stderr.isatty():
+    if is_at_terminal():
         if not typer.confirm(printable(question), err=True):
             raise ClientError("nothing was done")
     elif is_refused():

@@ -17,7 +17,7 @@ from raftlog.text.display import counted
 from ...command import CommandSession, command
 from ...options import PartitionArguments, YesOption
 from ...outcomes import of_partitions, report
-from ...terminal.output import confirm, print_json, print_table, print_text
+from ...terminal.output import confirm, is_at_terminal, print_json, print_table, print_text
 from .command import app
 
 
@@ -50,12 +50,26 @@ def elect(
                     print_json(summary)
                 return 0
             confirm("Elect replicas that are not in sync? This loses the records that they do not have.", yes=yes)
+            if is_at_terminal() and not yes:
+                # While the question waits, a broker with a better log may go away.
+                require_shown(admin.list_leaderless_partitions(chosen or None), shown=risks)
         elections = admin.elect_leaders(chosen or None, unclean=unclean, on_error=failed.__setitem__)
     outcomes, unchanged = of_partitions({key: {} for key in elections.elected}, failed), elections.unchanged
     if not session.as_json and (unchanged or not outcomes):
         print_text(f"no change for {counted(len(unchanged), 'partition')}" if unchanged else "no partition needed an election")
     summary["unchanged"] = [{"topic": key.topic, "partition": key.partition} for key in unchanged]
     return report(session, outcomes, done="elected", line=lambda outcome: f"elected a leader for {outcome.subject}", summary=summary)
+
+
+def require_shown(risks: Sequence[LeaderlessPartition], *, shown: Sequence[LeaderlessPartition]) -> None:
+    """Raise ClientError if the election has a risk that the user has not seen."""
+    seen = set(shown)
+    changed = [risk for risk in risks if risk not in seen]
+    if changed:
+        raise ClientError(
+            f"nothing was done, because the replicas of {counted(len(changed), 'partition')} "
+            "have changed since the question; run the command again to see what may be lost"
+        )
 
 
 def risk_row(risk: LeaderlessPartition) -> dict[str, Any]:

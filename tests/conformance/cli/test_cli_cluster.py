@@ -61,6 +61,36 @@ def test_unregister_a_stopped_broker(raftlog_cluster_factory: Callable[..., Clus
     assert len(cli.errors("cluster", "unregister", str(gone))) == 1
 
 
+def test_an_unclean_election_loses_no_more_than_it_has_shown(
+    raftlog_cluster_factory: Callable[..., Cluster], capfd: pytest.CaptureFixture[str]
+) -> None:
+    cluster = raftlog_cluster_factory(nodes=5)
+    cli = CommandLine(cluster, capfd)
+    cli("topics", "create", "--if-not-exists", "t", "--replica-assignment", "4:5")
+
+    def partition() -> dict[str, Any]:
+        (found,) = cli.json("topics", "describe", "t")["partitions"]
+        return dict(found)
+
+    cluster.kill(5)
+    cluster.wait_until(lambda: partition()["isr"] == [4])
+    produce(cluster, "t", {0: 10})
+
+    def answer_late(_question: str, *, yes: bool) -> None:
+        cluster.kill(4)
+        cluster.restart(5)
+        cluster.wait_until(lambda: partition()["offline"] == [4])
+
+    command = "raftlog_cli.commands.topics.elections"
+    with mock.patch(f"{command}.is_at_terminal", return_value=True):
+        with mock.patch(f"{command}.confirm", answer_late):
+            (error,) = cli.errors("topics", "elect-leaders", "t", "--unclean")
+        assert "have changed since the question" in error
+        assert partition()["leader"] is None
+        cli("topics", "elect-leaders", "t", "--unclean")
+    assert partition()["leader"] == 5
+
+
 def test_an_unclean_election_needs_its_option(raftlog_cluster_factory: Callable[..., Cluster], capfd: pytest.CaptureFixture[str]) -> None:
     cluster = raftlog_cluster_factory(nodes=5)
     cli = CommandLine(cluster, capfd)
