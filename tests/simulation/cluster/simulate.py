@@ -29,7 +29,7 @@ from tests.simulation.cluster.consumers import ConsumerMember
 from tests.simulation.cluster.copies import Copying
 from tests.simulation.cluster.damage import plans as damage_plans
 from tests.simulation.cluster.damage import stored
-from tests.simulation.cluster.damage.consent import give_consent
+from tests.simulation.cluster.damage.consent import consenting
 from tests.simulation.cluster.damage.watch import DamageWatch
 from tests.simulation.cluster.damage.wounds import Wounds
 from tests.simulation.cluster.deletions import CONFIGS as TRIMMED_CONFIGS
@@ -246,8 +246,8 @@ class Run:
         """Run the plan's faults and wait for the cluster to recover. Then clients finish quickly: an idle cluster costs CPU time, too."""
         with contextlib.ExitStack() as stack:
             if self._plan.damage:
-                consent = give_consent(self._cluster, self._wounds, Admin(*self._client("operator")))
-                stack.callback(self._cluster.loop.create_task(consent).cancel)
+                operator = Admin(*self._client("operator"))
+                stack.enter_context(consenting(self._cluster, self._wounds, operator))
             await self._nemesis.run()
             async with asyncio.timeout(RECOVERY_S_MAX):
                 await self._cluster.wait_until_whole()

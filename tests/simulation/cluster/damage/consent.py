@@ -2,25 +2,64 @@
 
 If all replicas have crashed and one of them has lost the end of its log, no log is proven complete.
 The controller then waits for consent to elect the most complete one. That must lose no record.
+So the consent holds only while every replica can take part in the election.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-from typing import Final
+from collections.abc import Callable, Iterator
+from typing import Any, Final
 
+from raftlog.config.node import Settings
+from raftlog.core.controller import recovery
+from raftlog.core.controller.elections import may_lead
+from raftlog.core.metadata.image import MetadataImage
+from raftlog.errors import ErrorCode
 from raftlog.ids import NO_NODE, TopicPartition
 from raftlog.protocol.messages import ApiKey
 from tests.simulation.cluster.clients import REQUEST_MS_MAX, Admin, Gone
 from tests.simulation.cluster.damage.wounds import Wounds
 from tests.simulation.cluster.fragile import FragileCluster
+from tests.simulation.cluster.planting import around
 
 LOOK_EVERY_S: Final = 3.0
 UNCLEAN: Final = 1
 
 
-async def give_consent(cluster: FragileCluster, wounds: Wounds, admin: Admin) -> None:
+@contextlib.contextmanager
+def consenting(cluster: FragileCluster, wounds: Wounds, admin: Admin) -> Iterator[None]:
+    """Let an operator consent to unclean elections while the context lasts."""
+    with around(recovery, "_elect_one", _elect_among_all):
+        task = cluster.loop.create_task(_give_consent(cluster, wounds, admin))
+        try:
+            yield
+        finally:
+            task.cancel()
+
+
+def _elect_among_all(
+    elect: Callable[..., tuple[ErrorCode, str | None]],
+    image: MetadataImage,
+    settings: Settings,
+    name: TopicPartition,
+    kind: int,
+    *rest: Any,
+) -> tuple[ErrorCode, str | None]:
+    """Withdraw the consent if the controller would pass over a replica.
+
+    The operator can't check this earlier: a fault may fence a broker while the request travels.
+    """
+    state = image.partition(name)
+    if kind == UNCLEAN and state is not None:
+        away = [node_id for node_id in state.replicas if not may_lead(image, state, node_id)]
+        if away:
+            return ErrorCode.eligible_leaders_not_available, f"The operator waits for {away}."
+    return elect(image, settings, name, kind, *rest)
+
+
+async def _give_consent(cluster: FragileCluster, wounds: Wounds, admin: Admin) -> None:
     """Ask for an election in each damaged partition that stays without a leader although all its replicas are back."""
     before: list[TopicPartition] = []
     while True:
