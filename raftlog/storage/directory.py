@@ -437,7 +437,10 @@ class LogDirectory(DirectoryCheckpoints):
         """Return the future log, if there is one. Raises StorageError."""
         found, clock = self.futures.get(name), self._environment.clock
         if isinstance(found, str):
-            found = self.futures[name] = await Log.open(PartitionDirectory(self._handles, found), topic_partition=name, config=config, clock=clock)
+            directory = PartitionDirectory(self._handles, found)
+            found = await Log.open(directory, topic_partition=name, config=config, clock=clock)
+            self.futures[name] = found
+            remove_stray_indexes(directory, found.damage.stray_indexes)
         return found
 
     async def open_future(self, name: TopicPartition, topic_id: TopicId, config: TopicConfig) -> Log:

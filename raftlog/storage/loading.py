@@ -220,7 +220,6 @@ class Loader:
                 snapshots.append(int(stem))
         self.damage.kept_names = tuple(sorted(name for name in names if name.endswith(DAMAGED_SUFFIX)))
         self.damage.stray_indexes = stray_indexes_in(names)
-        self._remove_stray_checksums(names)
         self.segments.sort(key=lambda segment: segment.base_offset)
         for number, segment in enumerate(self.segments, 1):
             segment.stat()
@@ -258,12 +257,6 @@ class Loader:
         finally:
             probe.close()
 
-    def _remove_stray_checksums(self, names: set[str]) -> None:
-        """Apache Kafka and earlier releases leave them when they delete a segment."""
-        for name in [name for name in names if name.endswith(CHECKSUMS_SUFFIX)]:
-            if name.removesuffix(CHECKSUMS_SUFFIX) + LOG_SUFFIX not in names:
-                self.directory.remove(name)
-
     def _read_checksums(self, segment: Segment) -> None:
         try:
             segment.load_checksums()
@@ -283,6 +276,7 @@ class Loader:
         return Segment(self.directory, base_offset, index_interval_bytes=self.index_interval_bytes, now_ms=self.clock.wall_ms())
 
     def _begin_at(self, offset: Offset) -> None:
+        self._segment(offset).remove()  # A lost segment may have left its indexes at this offset.
         segment = self._segment(offset)
         segment.create()
         self.segments.append(segment)

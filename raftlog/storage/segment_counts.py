@@ -13,7 +13,7 @@ from typing import Final
 from raftlog.ids import Offset
 from raftlog.storage.log import Log
 from raftlog.storage.segment_files import DELETED, LOG_SUFFIX, file_name
-from raftlog.storage.stray_indexes import base_of
+from raftlog.storage.stray_indexes import lost_bases_of
 
 COUNTS: Final = 1_000_000
 
@@ -61,7 +61,7 @@ def mark_by_stray_indexes(log: Log) -> int | None:
     begin later, and make the other replicas delete the records when it leads.
     """
     first_offset = log.segments.bases[0]
-    lost_bases = sorted(base for base in map(base_of, log.damage.stray_indexes) if base < first_offset)
+    lost_bases = [base for base in lost_bases_of(log.damage.stray_indexes) if base < first_offset]
     if not lost_bases or log.earliest_offset >= first_offset:
         return None
     start_offset = lost_bases[max(0, bisect_right(lost_bases, log.earliest_offset) - 1)]

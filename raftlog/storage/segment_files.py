@@ -25,7 +25,8 @@ INDEX_SUFFIX: Final = ".index"
 TIME_INDEX_SUFFIX: Final = ".timeindex"
 ABORTED_INDEX_SUFFIX: Final = ".txnindex"  # Only there if the segment has markers of aborted transactions.
 CHECKSUMS_SUFFIX: Final = ".raftlog-checksums"  # Ours. See segment_checksums.py.
-SUFFIXES: Final = (INDEX_SUFFIX, TIME_INDEX_SUFFIX, ABORTED_INDEX_SUFFIX, CHECKSUMS_SUFFIX, LOG_SUFFIX)
+DERIVED_SUFFIXES: Final = (INDEX_SUFFIX, TIME_INDEX_SUFFIX, ABORTED_INDEX_SUFFIX, CHECKSUMS_SUFFIX)
+SUFFIXES: Final = (*DERIVED_SUFFIXES, LOG_SUFFIX)
 
 # Kafka's suffixes while compaction replaces segments. After a crash they say what to do with a file.
 CLEANED: Final = ".cleaned"  # Incomplete: remove it.

@@ -1,4 +1,9 @@
-"""Indexes whose segment is gone. A node removes a `.log` file last, so they prove a loss."""
+"""The indexes and checksums of a segment whose `.log` file is gone.
+
+A start removes them before the log is used. Otherwise a later segment at that offset would take
+them for its own, and a stale `.txnindex` would hide committed records. They stay until the
+checkpoints are written, because some of them prove the loss.
+"""
 
 from __future__ import annotations
 
@@ -6,29 +11,36 @@ from collections.abc import Collection, Iterable
 
 from raftlog.ids import Offset
 from raftlog.storage.handles import PartitionDirectory
-from raftlog.storage.segment_files import INDEX_SUFFIX, LOG_SUFFIX, TIME_INDEX_SUFFIX, file_name
+from raftlog.storage.segment_files import DERIVED_SUFFIXES, INDEX_SUFFIX, LOG_SUFFIX, TIME_INDEX_SUFFIX, file_name
 
 
 def stray_indexes_in(names: Collection[str]) -> tuple[str, ...]:
-    """Return the stray indexes among the files of a log."""
+    """Return the stray files among those of a log."""
     strays = []
     for name in names:
-        if name.endswith((INDEX_SUFFIX, TIME_INDEX_SUFFIX)):
+        if name.endswith(DERIVED_SUFFIXES):
             stem = name.rpartition(".")[0]
             if stem + LOG_SUFFIX not in names and stem.isdecimal():
                 strays.append(name)
     return tuple(sorted(strays))
 
 
-def base_of(index_name: str) -> Offset:
-    return int(index_name.rpartition(".")[0])
+def lost_bases_of(strays: Iterable[str]) -> list[Offset]:
+    """Return where the segments began that these files prove to be lost, in order.
+
+    A node removes a `.log` file last, so an offset or time index without one proves a loss. The
+    other files prove nothing: Apache Kafka and earlier releases may leave them behind.
+    """
+    proofs = (name for name in strays if name.endswith((INDEX_SUFFIX, TIME_INDEX_SUFFIX)))
+    return sorted(map(_base_of, proofs))
 
 
 def remove_stray_indexes(directory: PartitionDirectory, names: Iterable[str]) -> None:
-    """Remove those that still have no segment. Raises StorageError.
-
-    Otherwise they would count as a new loss once the segments around them are deleted.
-    """
+    """Remove those that still have no segment. Raises StorageError."""
     for name in names:
-        if not directory.files.exists(directory.file(file_name(base_of(name), LOG_SUFFIX))):
+        if not directory.files.exists(directory.file(file_name(_base_of(name), LOG_SUFFIX))):
             directory.remove(name)
+
+
+def _base_of(name: str) -> Offset:
+    return int(name.rpartition(".")[0])
