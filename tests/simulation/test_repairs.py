@@ -387,6 +387,38 @@ def test_a_segment_that_is_repaired_gets_its_aborted_transactions_back() -> None
     with_cluster(scenario)
 
 
+@pytest.mark.parametrize("kind", ["at a commit marker", "at a record", "after the end", "zeros"])
+def test_a_scrub_removes_an_aborted_transaction_that_no_marker_ends(kind: str) -> None:
+    """An earlier release may have kept the index of a lost segment, and has no checksum of it."""
+
+    async def scenario(cluster: Cluster) -> None:
+        log = cluster.log(1, PLAIN)
+        log.roll()
+        segment = log.segments.active
+        await write_transaction(cluster, committed=True)
+        await write_transaction(cluster, committed=True)
+        log.roll()
+        await write_transaction(cluster, committed=True)
+        right = await cluster.view(1, PLAIN)
+        await cluster.stop_all()
+        first = segment.base_offset
+        fields = {
+            "at a commit marker": (7, first, first + 1, first + 2),
+            "at a record": (7, first, first + 2, first + 3),
+            "after the end": (7, first, first + 5, first + 6),
+            "zeros": (0, 0, 0, 0),
+        }
+        cluster.disks[1].replace(segment.path(".txnindex"), struct.pack(">hqqqq", 0, *fields[kind]))
+        await cluster.start_all()
+        await until(cluster.is_settled)
+        await cluster.scrub(1)
+
+        assert cluster.disks[1].read(segment.path(".txnindex")) == b""
+        assert (await cluster.view(1, PLAIN)).records == right.records
+
+    with_cluster(scenario, nodes=1)
+
+
 @pytest.mark.parametrize("committed", [False, True], ids=["abort", "commit"])
 def test_a_replay_keeps_the_outcome_of_a_missing_marker(committed: bool) -> None:
     async def scenario(cluster: Cluster) -> None:

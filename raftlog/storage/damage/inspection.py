@@ -123,7 +123,7 @@ class _Walk:
         self._epoch: LeaderEpoch | None = None  # The batches have it up to `_epoch_end`.
         self._epoch_end: Offset = 0
         self._unexplained: BatchHeader | None = None  # The last batch, if the log has another epoch for it.
-        self._indexes = _IndexCheck(indexes, self.result) if indexes is not None else None
+        self._indexes = _IndexCheck(indexes, expected, self.result) if indexes is not None else None
 
     def feed(self, chunk: memoryview, *, left_bytes: int) -> int:
         """Check batches from the start of `chunk`. Return how many bytes the next call needs."""
@@ -232,8 +232,9 @@ def _wrong_epoch(header: BatchHeader) -> CorruptMessage:
 class _IndexCheck:
     """Compares index entries with the batches. Entries of Apache Kafka differ from ours, and are valid, too."""
 
-    def __init__(self, indexes: SegmentIndexes, result: Inspection) -> None:
+    def __init__(self, indexes: SegmentIndexes, expected: ExpectedSegment, result: Inspection) -> None:
         self._indexes = indexes
+        self._expected = expected
         self._result = result
         self._offset_entries = indexes.offsets.entries()
         self._time_entries = indexes.times.entries()
@@ -243,6 +244,8 @@ class _IndexCheck:
         self._last_position = 0
         self._max_timestamp_ms = NO_TIMESTAMP
         self._first_offsets: dict[ProducerId, Offset] = {}  # Of the open transactions, within this segment.
+        self._aborted_place = 0  # Of the first aborted transaction whose marker has not come.
+        self._marker_offset = self._next_marker_offset()
 
     @property
     def has_entries_left(self) -> bool:
@@ -258,6 +261,8 @@ class _IndexCheck:
         while self._time_offset <= header.base_offset + header.last_offset_delta:
             self._result.are_indexes_wrong |= self._time_ms != self._max_timestamp_ms
             self._time_ms, self._time_offset = next(self._time_entries, (NEVER, NEVER))
+        while self._marker_offset <= header.base_offset + header.last_offset_delta:
+            self._check_aborted_entry(header, chunk[at : at + header.size_bytes])
         if header.attributes & TRANSACTIONAL:
             self._check_transaction(header, chunk[at : at + header.size_bytes])
         elif self._first_offsets and stands_for_damage(header):
@@ -274,6 +279,24 @@ class _IndexCheck:
         unindexed_bytes = self._last_position - self._indexed_position
         self._result.longest_unindexed_bytes = max(self._result.longest_unindexed_bytes, unindexed_bytes)
 
+    def _next_marker_offset(self) -> Offset:
+        aborted = self._indexes.aborted
+        has_next = self._aborted_place < len(aborted)
+        return aborted[self._aborted_place].last_offset if has_next else NEVER
+
+    def _check_aborted_entry(self, header: BatchHeader, batch: memoryview) -> None:
+        """Require an abort marker where the next entry has one. A false entry hides records.
+
+        A gap or a batch without records proves nothing, because the marker may have been there.
+        """
+        if self._marker_offset < self._expected.base_offset:
+            self._result.is_aborted_wrong = True
+        elif self._marker_offset >= header.base_offset and header.record_count:
+            marker = end_marker(header, batch)
+            self._result.is_aborted_wrong |= marker is None or marker.committed
+        self._aborted_place += 1
+        self._marker_offset = self._next_marker_offset()
+
     def _check_transaction(self, header: BatchHeader, batch: memoryview) -> None:
         if not header.is_control:
             self._first_offsets.setdefault(header.producer_id, header.base_offset)
@@ -288,6 +311,10 @@ class _IndexCheck:
 
     def finish(self, *, size_bytes: int, end_offset: Offset) -> None:
         self._result.are_indexes_wrong |= self.has_entries_left
+        expected = self._expected
+        aborted = self._indexes.aborted
+        if len(aborted) and expected.is_closed and expected.is_end_known:
+            self._result.is_aborted_wrong |= aborted.last_offset >= expected.end_offset
         offsets = self._indexes.offsets
         if len(offsets):  # No later entry limits the offset of the last one.
             self._result.are_indexes_wrong |= offsets.last_entry_offset() >= end_offset
