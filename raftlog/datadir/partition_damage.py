@@ -19,10 +19,10 @@ from raftlog.datadir.stored import PartitionFiles, Segment, begins_inside
 from raftlog.ids import NO_UUID, Offset, TopicId, TopicPartition
 from raftlog.slices import at_once
 from raftlog.storage import checked_json, checkpoints
-from raftlog.storage.damage.inspection import MISSING_REASON, ExpectedSegment, Inspection, SegmentIndexes, inspect
+from raftlog.storage.damage.inspection import MISSING_REASON, ExpectedSegment, Inspection, Pace, SegmentIndexes, inspect
 from raftlog.storage.damage.ranges import DAMAGE_FILE, DamagedRange, StoredDamage
 from raftlog.storage.damage.salvage import salvage
-from raftlog.storage.damage.segment_reader import Pace, SegmentReader
+from raftlog.storage.damage.segment_reader import SegmentReader
 from raftlog.storage.files import OsFile
 from raftlog.storage.indexes import AbortedIndex, OffsetIndex, TimeIndex
 from raftlog.storage.producer_snapshots import SNAPSHOT_SUFFIX
@@ -133,8 +133,8 @@ class LogCheck:
         indexes = self._indexes(path, is_synced=is_synced)
         self._directory.parse(path.with_suffix(SNAPSHOT_SUFFIX), _parse_producers, is_synced=self._directory.is_stopped_cleanly)
         with suppress(FileNotFoundError, PermissionError):  # A running node has deleted it.
-            with closing(_reader_of(path, pace)) as reader:
-                found = await inspect(reader, expected, indexes)
+            with closing(_reader_of(path)) as reader:
+                found = await inspect(reader, expected, indexes, pace)
             damage = await self._damage_in(path, expected, found)
             wrong_files = list(self._wrong_files(path, found)) if is_synced else []
             if (damage is not None or wrong_files) and not self._has_changed(place):
@@ -199,7 +199,7 @@ class LogCheck:
         lost: list[range] = []
         is_corrected = False
         next_offset = expected.base_offset
-        with closing(_reader_of(path, None)) as reader:
+        with closing(_reader_of(path)) as reader:
             async for piece in salvage(reader, expected, ends_early=False):
                 if isinstance(piece, range):
                     lost.append(piece)
@@ -237,9 +237,9 @@ class LogCheck:
         return not is_same_file or next_name != os.path.basename(self.segments[place + 1].path)
 
 
-def _reader_of(path: Path, pace: Pace | None) -> SegmentReader:
+def _reader_of(path: Path) -> SegmentReader:
     file = OsFile(str(path), open_file(native_path(path), os.O_RDONLY))
-    return SegmentReader(file, pace=pace)
+    return SegmentReader(file)
 
 
 def _base_of(segment: Segment) -> Offset:

@@ -18,6 +18,7 @@ from raftlog.datadir.stored import PartitionFiles, partitions_in
 from raftlog.errors import StorageError
 from raftlog.protocol.scrub_report import DiskScrub, ScrubReport
 from raftlog.storage import checked_json
+from raftlog.storage.damage.inspection import Pace
 from raftlog.text.display import offsets_text, size_text
 from raftlog.text.shell import shell_command, with_options
 
@@ -52,7 +53,7 @@ class _Reading:
         self.left_bytes -= cost_bytes
         return True
 
-    async def count(self, size_bytes: int) -> None:
+    async def count(self, size_bytes: int, _batch_count: int) -> None:
         self.read_bytes = min(self.read_bytes + size_bytes, self.total_bytes)
         if self.progress is not None:
             self.progress(Progress(f"checked {self}", self.read_bytes, self.total_bytes))
@@ -119,7 +120,7 @@ def _history_of(check: DirectoryCheck) -> DiskScrub:
 async def _damaged_segments(log: LogCheck, reading: _Reading) -> list[DamagedSegment]:
     damaged = []
     for place, segment in enumerate(log.segments):
-        if reading.takes(segment.size_bytes) and (found := await log.check_segment(place, reading.count)):
+        if reading.takes(segment.size_bytes) and (found := await log.check_segment(place, Pace(reading.count))):
             damaged.append(found)
     return damaged
 

@@ -23,13 +23,15 @@ from raftlog.protocol.batches import parse_header
 from raftlog.slices import in_slices
 from raftlog.storage.batch_checks import BatchCheck
 from raftlog.storage.damage.inspection import (
+    FULL_SPEED,
     ExpectedSegment,
     Inspection,
+    Pace,
     SegmentIndexes,
     inspect,
 )
 from raftlog.storage.damage.ranges import DamagedRange
-from raftlog.storage.damage.segment_reader import Pace, SegmentReader
+from raftlog.storage.damage.segment_reader import SegmentReader
 from raftlog.storage.indexes import OffsetIndex, TimeIndex
 from raftlog.storage.log_state import LogState
 from raftlog.storage.scanning import Scan
@@ -196,9 +198,9 @@ class LogChecks(LogState):
         expected = self.expected(segment)
         # To bypass the cache would write the newest records to disk first, and stall the appends.
         bypasses_cache = pace is not None and expected.end_offset <= self.flusher.recovery_point
-        reader = SegmentReader.open(self._directory.files, segment.path(), pace=pace, bypasses_cache=bypasses_cache)
+        reader = SegmentReader.open(self._directory.files, segment.path(), bypasses_cache=bypasses_cache)
         with closing(reader):
-            found = await inspect(reader, expected, indexes)
+            found = await inspect(reader, expected, indexes, pace or FULL_SPEED)
         found.are_indexes_wrong |= not are_files_whole
         return expected, found
 

@@ -122,7 +122,8 @@ def read_around(fd: int, position: int, size_bytes: int) -> memoryview | None:
     # Direct reads begin and end at whole pages, in the file and in memory.
     start = position - position % _PAGE_BYTES
     end = position + size_bytes
-    buffer = mmap.mmap(-1, end + -end % _PAGE_BYTES - start)
+    # Shared memory, which is the default, costs several times as much to fill and to release.
+    buffer = mmap.mmap(-1, end + -end % _PAGE_BYTES - start, flags=mmap.MAP_PRIVATE)
     try:
         direct_fd = os.open(f"/proc/self/fd/{fd}", os.O_RDONLY | os.O_DIRECT)
     except OSError:

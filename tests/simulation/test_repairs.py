@@ -619,6 +619,7 @@ def test_a_power_loss_at_any_step_of_a_repair_loses_nothing(name: TopicPartition
 
 def test_a_regular_scrub_keeps_its_rate_and_continues_after_a_restart(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(scrubber, "LOG_COST_BYTES", 0)
+    monkeypatch.setattr(scrubber, "BATCH_COST_BYTES", 64)
     monkeypatch.setattr(scrubber, "LOOK_INTERVAL_MS", 1000)
     monkeypatch.setattr(scrubber, "SAVE_INTERVAL_MS", 0)
 
@@ -629,7 +630,7 @@ def test_a_regular_scrub_keeps_its_rate_and_continues_after_a_restart(monkeypatc
         first = cluster.broker(1).repairs.scrubber
         began_s = cluster.loop.time()
         await until(lambda: first.read_bytes > first.total_bytes // 2 > 0)
-        assert cluster.loop.time() - began_s >= (first.read_bytes - 2 * 4096) / 1024  # A read counts before its wait.
+        assert cluster.loop.time() - began_s >= (first.read_bytes - 2 * 4096) / 1024
         await cluster.kill(1)
 
         await cluster.start_all()

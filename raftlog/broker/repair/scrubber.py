@@ -25,6 +25,7 @@ from raftlog.environment import Environment
 from raftlog.errors import KafkaStorageError, StorageError
 from raftlog.ids import Offset, TopicPartition
 from raftlog.storage.checkpoints import RebuiltFile
+from raftlog.storage.damage.inspection import CHUNK_BYTES, Pace
 from raftlog.storage.damage.ranges import kept_since_ms
 from raftlog.storage.directory import LogDirectory
 from raftlog.storage.file_damage import DamagedFile
@@ -36,6 +37,10 @@ LOOK_INTERVAL_MS: Final = 600_000  # Between two looks whether a scrub is due. S
 SAVE_INTERVAL_MS: Final = 10_000  # A restart repeats at most this much of a scrub, and one segment.
 KEPT_MS: Final = 7 * 86_400_000  # Damaged files are deleted this long after their repair.
 LOG_COST_BYTES: Final = 64 * 1024  # What the small files of a log count as, for the rate.
+# A regular scrub checks a little, and then sleeps. At the default rate, a slice takes about 0.1 ms.
+# With slices of 1 MiB, a producer's p99 was eleven times as high as without a scrub.
+SLICES_PER_S: Final = 128
+BATCH_COST_BYTES: Final = 2048  # A smaller batch takes about as long to check as one of this size.
 
 logger = logging.getLogger(__name__)
 
@@ -227,7 +232,8 @@ class Scrubber:
 
     async def _scrub_segment(self, directory: LogDirectory, log: Log, segment: Segment) -> bool:
         """Return False if the segment was replaced meanwhile: the one in its place is not checked yet."""
-        found = await log.inspect(segment, pace=self._pace)
+        pace = self._regular_pace() if self._is_regular else Pace(self._pace)
+        found = await log.inspect(segment, pace=pace)
         if found is None:
             return not segment.is_removed
         if log.is_new_damage(found):
@@ -271,8 +277,14 @@ class Scrubber:
             self._saved_ms = self._clock.monotonic_ms()
             await self._history.save()
 
-    async def _pace(self, size_bytes: int, *, is_read: bool = True) -> None:
-        """Count bytes that are about to be read. A regular scrub waits for its rate, and raises _Interrupted."""
+    def _regular_pace(self) -> Pace:
+        wanted_bytes = self._settings().log_scrub_bytes_per_second // SLICES_PER_S
+        slice_bytes = min(max(wanted_bytes, BATCH_COST_BYTES), CHUNK_BYTES)
+        slice_batches = slice_bytes // BATCH_COST_BYTES
+        return Pace(self._pace, slice_bytes=slice_bytes, slice_batches=slice_batches)
+
+    async def _pace(self, size_bytes: int, batch_count: int = 0, *, is_read: bool = True) -> None:
+        """Count checked bytes. A regular scrub waits for its rate, and raises _Interrupted."""
         if is_read:
             self.read_bytes += size_bytes
             self.checked_bytes = min(self.checked_bytes + size_bytes, self.total_bytes)
@@ -281,7 +293,8 @@ class Scrubber:
             return
         now_s = asyncio.get_running_loop().time()
         start_s = max(self._next_read_s, now_s)
-        self._next_read_s = start_s + size_bytes / self._settings().log_scrub_bytes_per_second
+        cost_bytes = max(size_bytes, batch_count * BATCH_COST_BYTES)
+        self._next_read_s = start_s + cost_bytes / self._settings().log_scrub_bytes_per_second
         if not self._requests:
             self._requested.clear()
             with contextlib.suppress(TimeoutError):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -22,6 +23,18 @@ BATCHES_PER_SLICE: Final = 400  # Checked in one turn of the event loop, in abou
 NEVER: Final = 2**63 - 1  # Larger than any offset, position or timestamp.
 MISSING_REASON: Final = "the records were damaged, and no other copy has replaced them yet"
 ABORTED_REASON: Final = "the index of aborted transactions does not match the segment"
+
+
+@dataclass(frozen=True)
+class Pace:
+    """How much an inspection checks at once, and how it waits between these slices."""
+
+    pause: Callable[[int, int], Awaitable[None]]  # It gets the bytes and batches of the slice.
+    slice_bytes: int = CHUNK_BYTES  # A larger batch is a slice of its own.
+    slice_batches: int = BATCHES_PER_SLICE
+
+
+FULL_SPEED: Final = Pace(lambda _bytes, _batches: asyncio.sleep(0))
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -76,17 +89,18 @@ class Inspection:
         return self.problem or (ABORTED_REASON if self.is_aborted_wrong else MISSING_REASON)
 
 
-async def inspect(reader: SegmentReader, expected: ExpectedSegment, indexes: SegmentIndexes | None = None) -> Inspection:
+async def inspect(reader: SegmentReader, expected: ExpectedSegment, indexes: SegmentIndexes | None = None, pace: Pace = FULL_SPEED) -> Inspection:
     """Read a segment, and return what is wrong with it."""
-    walk = _Walk(expected, indexes)
+    walk = _Walk(expected, indexes, pace)
     size_bytes = min(reader.size_bytes, expected.size_bytes)
-    wanted_bytes = CHUNK_BYTES
+    wanted_bytes = pace.slice_bytes
     try:
         while walk.position < size_bytes:
-            left_bytes = size_bytes - walk.position
-            chunk = await reader.read(walk.position, min(wanted_bytes, left_bytes))
+            position = walk.position
+            left_bytes = size_bytes - position
+            chunk = await reader.read(position, min(wanted_bytes, left_bytes))
             wanted_bytes = walk.feed(chunk, left_bytes=left_bytes)
-            await asyncio.sleep(0)
+            await pace.pause(walk.position - position, walk.slice_batch_count)
         _require_whole_file(reader, expected)
         walk.finish()
     except (CorruptMessage, UnsupportedForMessageFormat) as error:
@@ -115,9 +129,11 @@ def has_known_epoch(header: BatchHeader, epochs: EpochCache) -> bool:
 class _Walk:
     """Checks the batches of a segment in order. Each method raises CorruptMessage at damage."""
 
-    def __init__(self, expected: ExpectedSegment, indexes: SegmentIndexes | None) -> None:
+    def __init__(self, expected: ExpectedSegment, indexes: SegmentIndexes | None, pace: Pace) -> None:
         self.result = Inspection()
+        self._pace = pace
         self.position = 0
+        self.slice_batch_count = 0  # Of the last `feed`.
         self._expected = expected
         self.next_offset = expected.base_offset
         self._epoch: LeaderEpoch | None = None  # The batches have it up to `_epoch_end`.
@@ -128,7 +144,8 @@ class _Walk:
     def feed(self, chunk: memoryview, *, left_bytes: int) -> int:
         """Check batches from the start of `chunk`. Return how many bytes the next call needs."""
         at = 0
-        for _ in range(BATCHES_PER_SLICE):
+        self.slice_batch_count = 0
+        for _ in range(self._pace.slice_batches):
             if at == left_bytes:
                 break
             if left_bytes - at < HEADER_BYTES:
@@ -139,12 +156,13 @@ class _Walk:
             if size_bytes > left_bytes - at:
                 raise CorruptMessage(f"a batch of {size_bytes} bytes reaches beyond the end of the file")
             if size_bytes > len(chunk) - at:
-                return max(size_bytes, CHUNK_BYTES)
+                return max(size_bytes, self._pace.slice_bytes)
             self._check(verify(chunk, at), chunk, at)
             at += size_bytes
             self.position += size_bytes
+            self.slice_batch_count += 1
         # What the reader has already comes first: to join it with more would copy it again.
-        return len(chunk) - at if len(chunk) - at >= HEADER_BYTES else CHUNK_BYTES
+        return len(chunk) - at if len(chunk) - at >= HEADER_BYTES else self._pace.slice_bytes
 
     def _check(self, header: BatchHeader, chunk: memoryview, at: int) -> None:
         base_offset = header.base_offset

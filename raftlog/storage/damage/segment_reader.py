@@ -3,40 +3,36 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
-from typing import Final, TypeAlias
+from typing import Final
 
 from raftlog.environment import Buffer, File, Files
 from raftlog.errors import StorageError
 from raftlog.storage.scanning import read_warm
 
 WINDOW_BYTES: Final = 1024 * 1024  # Read from the disk at once.
+READ_AGAIN_BYTES_MAX: Final = 64 * 1024  # Cheaper than to join them with the next window.
 BLOCK_BYTES: Final = 4096  # A disk loses at least this much.
 FAILED_BLOCKS_MAX: Final = 8  # In one window. A failing disk may need seconds for each.
-
-Pace: TypeAlias = Callable[[int], Awaitable[None]]
-"""Waits until so many more bytes may be read."""
 
 
 class SegmentReader:
     """An open `.log` file. A missing file is empty, and an unreadable block reads as zeros."""
 
-    def __init__(self, file: File | None, *, pace: Pace | None = None, bypasses_cache: bool = False) -> None:
+    def __init__(self, file: File | None, *, bypasses_cache: bool = False) -> None:
         """With `bypasses_cache`, this checks the disk itself, and leaves the page cache as it is."""
         self.is_missing = file is None
         self.size_bytes = 0 if file is None else file.size()
         self.read_error: str | None = None  # The first one.
         self._file = file
-        self._pace = pace
         self._bypasses_cache = bypasses_cache
         self._window_position = 0
         self._window = memoryview(b"")
 
     @classmethod
-    def open(cls, files: Files, path: str, *, pace: Pace | None = None, bypasses_cache: bool = False) -> SegmentReader:
+    def open(cls, files: Files, path: str, *, bypasses_cache: bool = False) -> SegmentReader:
         """Raises StorageError if the file exists, but can't be opened."""
         file = files.open(path) if files.exists(path) else None
-        return cls(file, pace=pace, bypasses_cache=bypasses_cache)
+        return cls(file, bypasses_cache=bypasses_cache)
 
     def close(self) -> None:
         if self._file is not None:
@@ -53,9 +49,11 @@ class SegmentReader:
         return self._window[position - self._window_position : end - self._window_position]
 
     async def _load(self, position: int, end: int) -> None:
-        """Move the window to `position`. What it has already is not read again."""
+        """Move the window to `position`."""
         window_end = self._window_position + len(self._window)
         known = self._window[position - self._window_position :] if self._window_position <= position else b""
+        if len(known) <= READ_AGAIN_BYTES_MAX:
+            known = b""
         start = window_end if len(known) else position
         parts: list[Buffer] = [known] if len(known) else []
         while start < end:
@@ -66,8 +64,6 @@ class SegmentReader:
         self._window_position = position
 
     async def _read_window(self, position: int, size_bytes: int) -> Buffer:
-        if self._pace is not None:
-            await self._pace(size_bytes)
         try:
             return await self._read_exactly(position, size_bytes)
         except StorageError:

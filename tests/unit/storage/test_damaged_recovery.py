@@ -9,7 +9,7 @@ from raftlog.errors import RecordsDamaged
 from raftlog.ids import NO_LEADER_EPOCH
 from raftlog.protocol.batches import parse_header
 from raftlog.storage import checkpoints
-from raftlog.storage.damage.inspection import ExpectedSegment
+from raftlog.storage.damage.inspection import ExpectedSegment, Pace
 from raftlog.storage.damage.salvage import salvage
 from raftlog.storage.damage.segment_reader import SegmentReader
 from raftlog.storage.log import Log
@@ -244,3 +244,23 @@ def test_neither_of_two_overlapping_batches_among_gaps_is_believed(bases, pieces
         return [each if isinstance(each, range) else each.header.base_offset async for each in found]
 
     assert run(salvaged()) == pieces
+
+
+@pytest.mark.parametrize(
+    ("slice_bytes", "slice_batches", "counts"),
+    [
+        pytest.param(2**20, 2, [2, 2, 1], id="few batches"),
+        pytest.param(3 * SIZE, 100, [3, 2], id="few bytes"),
+        pytest.param(SIZE - 1, 100, [0, 1] * 5, id="less than a batch"),
+    ],
+)
+def test_an_inspection_pauses_after_each_slice(slice_bytes, slice_batches, counts) -> None:
+    log = written(MemoryFiles())
+    pauses = []
+
+    async def pause(size_bytes: int, batch_count: int) -> None:
+        pauses.append((size_bytes, batch_count))
+
+    found = run(log.inspect(log.segments.holding(0), pace=Pace(pause, slice_bytes, slice_batches)))
+    assert found.problem is None
+    assert pauses == [(count * SIZE, count) for count in counts]

@@ -25,7 +25,7 @@ SETTINGS: Final = {
     "log.segment.bytes": "2048",
     "log.index.interval.bytes": "256",
 }
-SCRUB_SETTINGS: Final = {"log.scrub.bytes.per.second": "2000000"}
+SCRUB_SETTINGS: Final = {"log.scrub.bytes.per.second": "10000000"}
 
 AnyPlan = TypeVar("AnyPlan", bound=Plan)
 
