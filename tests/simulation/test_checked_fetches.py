@@ -1,4 +1,4 @@
-"""A `read_committed` fetch never returns a damaged batch. Under the virtual clock."""
+"""Checked fetches never return a damaged batch. Under the virtual clock."""
 
 from __future__ import annotations
 
@@ -22,12 +22,12 @@ RECORDS = HEADER_BYTES + 20
 WITHOUT_COPY = {"archive.exclude.topics": TOPIC}
 
 
-def flip(scene: Scene, offset: int, place: int) -> None:
-    """Flip the lowest bit of a byte in the leader's batch that begins at `offset`."""
+def flip(scene: Scene, offset: int, place: int, *, mask: int = 1) -> None:
+    """Flip bits of a byte in the leader's batch that begins at `offset`."""
     segment = scene.log().segments.holding(offset)
     content = scene.cluster.disks[scene.leader()].read(segment.path())
     (start,) = (position for position, header in iterate_headers(content) if header.base_offset == offset)
-    segment.file.write_at(start + place, (bytes([content[start + place] ^ 1]),))
+    segment.file.write_at(start + place, (bytes([content[start + place] ^ mask]),))
 
 
 async def fetch_after_repair(scene: Scene, offset: int, *, size_bytes: int = 1 << 20) -> bytes:
@@ -97,3 +97,39 @@ async def test_a_batch_does_not_pass_if_segments_change_during_its_check(scene: 
     with mock.patch.object(batch_checks, "BATCHES_PER_SLICE", 1):  # It pauses after each batch.
         assert intact.startswith(await fetch_after_repair(scene, 0))
     assert log.check == check
+
+
+@pytest.mark.parametrize(
+    ("count", "offset"),
+    [
+        pytest.param(2, 3, id="the first batch of the leader's epoch"),
+        pytest.param(1, 3, id="the only batch of the leader's epoch"),
+        pytest.param(2, 2, id="the last batch of the epoch before"),
+        pytest.param(2, 1, id="an earlier batch"),
+    ],
+)
+@on_stage(nodes=3, **WITHOUT_COPY)
+async def test_a_follower_copies_no_flipped_epoch(scene: Scene, count: int, offset: int) -> None:
+    """The false epoch is one that the follower expects."""
+    await scene.create(1, 2, 3, **LOCAL)
+    await scene.write(1)
+    await scene.cluster.stop(3)
+    await scene.write(2)
+    await scene.cluster.stop(1)
+    await scene.start(1)
+    await scene.until(lambda: scene.isr() == {1, 2})
+    await scene.write(count)
+    (old, _), (new, _) = entries = scene.log().epochs.entries()
+    intact = stored_bytes(scene, 2)
+    flip(scene, offset, LEADER_EPOCH, mask=old ^ new)
+
+    await scene.start(3)
+    await scene.until(lambda: scene.isr() == {1, 2, 3})
+    forget_damage_errors(scene)
+    assert scene.log(3).epochs.entries() == entries
+    assert stored_bytes(scene, 3) == intact
+
+
+def stored_bytes(scene: Scene, node_id: int) -> bytes:
+    segments = scene.log(node_id).segments.from_offset(0)
+    return b"".join(scene.cluster.disks[node_id].read(segment.path()) for segment in segments)

@@ -7,7 +7,8 @@
   changed partitions again.
 - Cold data is read in a thread, and so is the way past many batches without records in a compacted log: `_read_cold`.
 - A `read_committed` fetch gets only checked batches: `_is_checked`. `_read_cold` checks those that
-  are too many for one turn of the event loop, or that look wrong.
+  are too many for one turn of the event loop, or that look wrong. So does a follower that has not
+  reached the leader's epoch: `_may_change_epoch`.
 - Records that are only in the archive come last: `_read_remote`. A follower is told to continue after them.
 """
 
@@ -284,7 +285,11 @@ class FetchService:
         )
         if records is None:
             return None
-        if limits.replica_id < 0 and len(records):
+        if limits.replica_id >= 0:
+            needs_check = len(records) and _may_change_epoch(partition, target.fetch_offset)
+            if needs_check and not self._is_intact(partition, target, records):
+                return None
+        elif len(records):
             if _is_checked(partition, limits) and not self._is_intact(partition, target, records):
                 return None
             if not has_record(records, target.fetch_offset):
@@ -293,7 +298,7 @@ class FetchService:
                 if len(records) > FILTERED_AT_ONCE_BYTES_MAX:
                     return None
                 return self._fetched(partition, limits, records)._replace(records=at_once(without_empty_batches(records)))
-        elif limits.replica_id < 0 and size_bytes == 0 and _may_end_in_gap(partition, limits, target):
+        elif size_bytes == 0 and _may_end_in_gap(partition, limits, target):
             return None
         return self._fetched(partition, limits, records)
 
@@ -371,6 +376,8 @@ class FetchService:
                 return self._fetched(partition, limits, lent)
         end_offset = partition.readable_end(limits)
         is_checked = _is_checked(partition, limits)
+        if limits.is_follower and _may_change_epoch(partition, target.fetch_offset):
+            is_checked = True
         read = log.read_checked if is_checked else log.read_cold
         if not limits.is_follower:
             read = partial(read_records, log, is_checked=is_checked)
@@ -499,10 +506,24 @@ def _is_checked(partition: Partition, limits: FetchLimits) -> bool:
     return limits.isolation is not READ_UNCOMMITTED or partition.is_read_checked
 
 
+def _may_change_epoch(partition: Partition, offset: Offset) -> bool:
+    """True if a follower's read from `offset` has earlier epochs, or begins this leader's.
+
+    The leader checks such a read. No CRC covers an epoch, and only the leader knows where its own
+    begins. The follower would believe a flipped bit that makes it begin earlier or later.
+    """
+    leading = partition.leading
+    if leading is None or offset > leading.epoch_start_offset:
+        return False
+    return leading.epoch_start_offset > 0  # Otherwise the log has no earlier epoch.
+
+
 def _lend(partition: Partition, limits: FetchLimits, target: FetchTarget, size_bytes_max: int) -> Records | None:
     """Return the records as a range of their file. Return nothing if they must be copied, and None if they are cold."""
     offset, end_offset = target.fetch_offset, partition.readable_end(limits)
     if limits.replica_id < 0 and (_is_checked(partition, limits) or _may_have_empty_batches(partition, offset)):
+        return b""
+    if limits.replica_id >= 0 and _may_change_epoch(partition, offset):
         return b""
     lent = lending.lend(partition.log, offset, size_bytes_max=size_bytes_max, end_offset=end_offset, high_watermark=partition.high_watermark)
     if lent and limits.replica_id < 0 and not has_record(head_of(lent), offset):
