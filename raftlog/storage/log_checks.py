@@ -72,16 +72,27 @@ class LogChecks(LogState):
 
     # --- batches that were read ---
 
-    async def check(self, batches: Buffer, *, start_offset: Offset, end_offset: Offset) -> None:
+    async def check(
+        self,
+        batches: Buffer,
+        *,
+        start_offset: Offset,
+        end_offset: Offset,
+        checks_gaps: bool = True,
+    ) -> None:
         """Check the result of a read of this range, before anything acts on it.
 
         Raises RecordsDamaged, KafkaStorageError. If segments have changed since the read began, bad
         batches may raise nothing. So compare `segments.changes`, and read again as `read_checked` does.
+
+        A gap needs an inspection of its whole segment. Without `checks_gaps`, gaps pass.
         """
         changes = self.segments.changes
         check = BatchCheck(batches, start_offset, self.epochs)
         try:
             await in_slices(check.in_slices())
+            if not checks_gaps:
+                return
             has_gaps = check.has_gaps or not await self._is_end_confirmed(check, end_offset)
         except (CorruptMessage, UnsupportedForMessageFormat) as error:
             if changes == self.segments.changes:
@@ -97,14 +108,21 @@ class LogChecks(LogState):
         if len(batches) and parse_header(batches).base_offset >= next_offset:
             await self._require_valid_gaps(self.segments.holding(next_offset))
 
-    def check_at_once(self, batches: Buffer, start_offset: Offset, *, count_max: int) -> int | None:
+    def check_at_once(
+        self,
+        batches: Buffer,
+        start_offset: Offset,
+        *,
+        count_max: int,
+        checks_gaps: bool = True,
+    ) -> int | None:
         """Return the number of batches if they are intact. Return None if only `check` can tell."""
         check = BatchCheck(batches, start_offset, self.epochs)
         try:
             check.advance(count_max)
         except (CorruptMessage, UnsupportedForMessageFormat):
             return None
-        if not check.is_done or check.has_gaps or check.needs_next_batch:
+        if not check.is_done or (checks_gaps and (check.has_gaps or check.needs_next_batch)):
             return None
         return check.count
 

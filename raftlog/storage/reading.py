@@ -65,13 +65,26 @@ class LogReads(LogChecks):
         if changes == self.segments.changes and not early.segment.ends_early:
             raise self.suspect(early.segment.base_offset, str(early))
 
-    async def read_checked(self, start_offset: Offset, *, size_bytes_max: int, end_offset: Offset, minimum_one_batch: bool = False) -> Buffer:
-        """As `read_cold`, and the batches are intact."""
+    async def read_checked(
+        self,
+        start_offset: Offset,
+        *,
+        size_bytes_max: int,
+        end_offset: Offset,
+        minimum_one_batch: bool = False,
+        checks_gaps: bool = True,
+    ) -> Buffer:
+        """As `read_cold`, and the batches are intact. `checks_gaps` is as in `check`."""
         while True:
             changes = self.segments.changes
             batches = await self.read_cold(start_offset, size_bytes_max=size_bytes_max, end_offset=end_offset, minimum_one_batch=minimum_one_batch)
             if len(batches) or minimum_one_batch:
-                await self.check(batches, start_offset=start_offset, end_offset=end_offset)
+                await self.check(
+                    batches,
+                    start_offset=start_offset,
+                    end_offset=end_offset,
+                    checks_gaps=checks_gaps,
+                )
             if changes == self.segments.changes:
                 return batches
 

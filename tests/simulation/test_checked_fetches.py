@@ -11,7 +11,8 @@ from raftlog.broker.replication import fetch_service
 from raftlog.errors import ErrorCode
 from raftlog.protocol.batches import HEADER_BYTES, iterate_headers
 from raftlog.storage import batch_checks
-from tests.simulation.cluster.tiering.scenes import TOPIC, Scene, on_stage
+from raftlog.storage.log_checks import GAPS_TRUSTED_MS
+from tests.simulation.cluster.tiering.scenes import BATCH_BYTES, TOPIC, Scene, on_stage
 from tests.simulation.test_readers_after_damage import LOCAL, forget_damage_errors
 
 # These are positions in a batch: the lowest byte of each field.
@@ -133,3 +134,34 @@ async def test_a_follower_copies_no_flipped_epoch(scene: Scene, count: int, offs
 def stored_bytes(scene: Scene, node_id: int) -> bytes:
     segments = scene.log(node_id).segments.from_offset(0)
     return b"".join(scene.cluster.disks[node_id].read(segment.path()) for segment in segments)
+
+
+@on_stage(nodes=2, **WITHOUT_COPY, **{"log.cleaner.backoff.ms": 100})
+async def test_a_compacted_log_does_not_hold_up_a_followers_other_partitions(scene: Scene) -> None:
+    """The inspection of a large segment takes seconds, and one fetch has all partitions."""
+    compacted = {"cleanup_policy": "compact", "segment_bytes": 1024, "min_cleanable_dirty_ratio": 0}
+    await scene.create(1, 2, partitions=2, **LOCAL | compacted)
+    await scene.write(10, key=b"key")
+    for replicas in ((2, 1), (1, 2), (1,)):  # The records are of an earlier epoch after this.
+        await scene.move_to(*replicas)
+    log = scene.log()
+    await scene.until(lambda: log.segments.size_bytes < 5 * BATCH_BYTES)
+    await scene.write(1, partition=1, key=b"key")
+    inspect = log.inspect
+    is_inspecting = asyncio.Event()
+
+    async def inspect_slowly(*arguments, **options):
+        is_inspecting.set()
+        await asyncio.sleep(10)
+        return await inspect(*arguments, **options)
+
+    log.inspect = inspect_slowly
+    await asyncio.sleep(GAPS_TRUSTED_MS / 1000 + 1)
+    moving = asyncio.create_task(scene.move_to(1, 2))
+    await is_inspecting.wait()
+    start_s = scene.cluster.loop.time()
+    await scene.write(3, partition=1, key=b"key")
+    assert scene.cluster.loop.time() - start_s < 1
+    log.inspect = inspect
+    await moving
+    assert stored_bytes(scene, 2) == stored_bytes(scene, 1)

@@ -287,7 +287,7 @@ class FetchService:
             return None
         if limits.replica_id >= 0:
             needs_check = len(records) and _may_change_epoch(partition, target.fetch_offset)
-            if needs_check and not self._is_intact(partition, target, records):
+            if needs_check and not self._is_intact(partition, target, records, checks_gaps=False):
                 return None
         elif len(records):
             if _is_checked(partition, limits) and not self._is_intact(partition, target, records):
@@ -302,11 +302,23 @@ class FetchService:
             return None
         return self._fetched(partition, limits, records)
 
-    def _is_intact(self, partition: Partition, target: FetchTarget, records: Buffer) -> bool:
+    def _is_intact(
+        self,
+        partition: Partition,
+        target: FetchTarget,
+        records: Buffer,
+        *,
+        checks_gaps: bool = True,
+    ) -> bool:
         """Return True if the batches were checked now. Otherwise `_load` has to decide."""
         if partition.log.damage.replay_offset is not None:
             return False  # The outcome of their transactions may be unknown.
-        count = partition.log.check_at_once(records, target.fetch_offset, count_max=self._checks_left)
+        count = partition.log.check_at_once(
+            records,
+            target.fetch_offset,
+            count_max=self._checks_left,
+            checks_gaps=checks_gaps,
+        )
         if count is None:
             self._checks_left = 0  # The attempt may have taken all the time.
             return False
@@ -376,11 +388,11 @@ class FetchService:
                 return self._fetched(partition, limits, lent)
         end_offset = partition.readable_end(limits)
         is_checked = _is_checked(partition, limits)
-        if limits.is_follower and _may_change_epoch(partition, target.fetch_offset):
-            is_checked = True
         read = log.read_checked if is_checked else log.read_cold
         if not limits.is_follower:
             read = partial(read_records, log, is_checked=is_checked)
+        elif _may_change_epoch(partition, target.fetch_offset):
+            read = partial(log.read_checked, checks_gaps=False)
         records = await read(target.fetch_offset, size_bytes_max=size_bytes_max, end_offset=end_offset, minimum_one_batch=is_first)
         if limits.isolation is not READ_UNCOMMITTED:
             records = await decided_part(log, records)
@@ -511,6 +523,9 @@ def _may_change_epoch(partition: Partition, offset: Offset) -> bool:
 
     The leader checks such a read. No CRC covers an epoch, and only the leader knows where its own
     begins. The follower would believe a flipped bit that makes it begin earlier or later.
+
+    Gaps pass, because the follower sees them, and asks for their check in a request of its own.
+    That check reads a whole segment, and all partitions of the fetch would wait for it.
     """
     leading = partition.leading
     if leading is None or offset > leading.epoch_start_offset:
