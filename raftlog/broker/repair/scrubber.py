@@ -212,11 +212,16 @@ class Scrubber:
         await self._pace(LOG_COST_BYTES, is_read=False)
         # Segments come and go meanwhile, so this follows the offsets. It ends where the log ended at its start.
         end_offset = log.log_end_offset
+        repeated_offset: Offset | None = None
         while not log.segments.is_abandoned:
             segment = log.segments.holding(offset)
             next_offset = log.offsets_of(segment).stop
             is_last = segment is log.segments.active or next_offset >= end_offset
-            if not await self._scrub_segment(directory, log, segment):
+            is_checked = await self._scrub_segment(directory, log, segment)
+            # The cleaner may replace a segment more often than a regular scrub can read it. It
+            # checks each segment that it replaces, so the scrub goes on after a second attempt.
+            if not is_checked and not (self._is_regular and offset == repeated_offset):
+                repeated_offset = offset
                 continue
             offset = next_offset
             await self._note_position(directory, ScrubPosition(name.topic, name.partition, offset))
