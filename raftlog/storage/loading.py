@@ -552,7 +552,7 @@ class Loader:
         Either of the two may be damaged. With a false epoch, this log would win an election against
         longer ones.
         """
-        if self.clean_shutdown or last.base_offset < self.recovery_point:
+        if self.clean_shutdown:
             return False
         entry = (last.leader_epoch, last.base_offset)
         if entry not in self.epochs.entries() or entry in self.stored_epochs.entries():

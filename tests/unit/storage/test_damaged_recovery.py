@@ -168,6 +168,20 @@ def test_a_placeholder_for_deleted_offsets_does_not_end_the_log() -> None:
     assert log.epochs.entries() == [(2, 2), (3, 3)]
 
 
+@pytest.mark.parametrize("offset", [0, 1])
+def test_a_flushed_batch_above_the_high_watermark_does_not_begin_an_epoch(offset: int) -> None:
+    files = MemoryFiles()
+    written(files).abandon()
+    flip_epoch(files, offset)
+    files.remove(f"{FIRST}.index")  # So the start reads this segment again.
+    log = open_log(files, recovery_point=7, high_watermark=0)
+    assert log.epochs.entries() == EPOCHS
+    assert log.log_end_offset == 7
+    with pytest.raises(RecordsDamaged):
+        run(log.read_cold(offset, size_bytes_max=SIZE, end_offset=7))
+    assert log.damage.covers(range(offset, 5))
+
+
 def opened_with_unnoticed_flip(position: int, *, bit: int) -> Log:
     files = MemoryFiles()
     run(written(files).close())
