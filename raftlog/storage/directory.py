@@ -155,7 +155,8 @@ class LogDirectory(DirectoryCheckpoints):
         found, futures = find_partitions(self._files, self.path, names)
         self.futures.update(futures)
         # After a crash, the checkpoints may be older than the removal of a log.
-        removed = RemovedLogs(self._files, self.path, () if clean else names)
+        tags = self._checkpoints.read_tags.get(checkpoints.RECOVERY_POINTS, {})
+        removed = RemovedLogs(self._files, self.path, () if clean else names, tags=tags)
         is_taken_over = bool(found) and self._has_foreign_recovery_points()
         if found and not clean:
             logger.info("%s was not closed cleanly: checking %d partitions above their recovery points", self.path, len(found))

@@ -18,7 +18,7 @@ from raftlog.core.metadata.image import MetadataImage, difference
 from raftlog.core.metadata.replay import apply_batch
 from raftlog.environment import Space
 from raftlog.errors import StorageError
-from raftlog.ids import TopicPartition
+from raftlog.ids import TopicPartition, format_uuid
 from raftlog.storage import aside
 from raftlog.storage.directory_names import unused_name, unused_stem
 from raftlog.storage.removed_logs import RemovedLogs
@@ -405,6 +405,30 @@ def test_records_set_aside_earlier_do_not_explain_a_missing_log(tmp_path: pathli
 
         two = await Broker(tmp_path, 2, controller).open()
         assert T0 in two.logs.directories[0].vanished
+        await two.close()
+
+    run(tmp_path, story)
+
+
+@pytest.mark.parametrize("stray", ["the same topic", "a former topic", "no topic id"])
+def test_a_stray_log_explains_only_a_missing_log_of_its_own_topic(
+    tmp_path: pathlib.Path,
+    stray: str,
+) -> None:
+    async def story(controller: Controller, _one: Broker, two: Broker) -> None:
+        await two.logs.directories[0].checkpoint_recovery_points()
+        await two.kill()
+        renamed = tmp_path / "broker-2" / f"t-0.{'0' * 32}-stray"
+        (tmp_path / "broker-2" / "t-0").rename(renamed)
+        id_file = renamed / "partition.metadata"
+        if stray == "a former topic":
+            id_file.write_text(f"version: 0\ntopic_id: {format_uuid(uuid.UUID(int=777))}")
+        elif stray == "no topic id":
+            id_file.unlink()
+
+        two = await Broker(tmp_path, 2, controller).open()
+        has_vanished = T0 in two.logs.directories[0].vanished
+        assert has_vanished == (stray != "the same topic")
         await two.close()
 
     run(tmp_path, story)
