@@ -44,9 +44,10 @@ def lacks_segments(log: Log, mark: int, *, recovery_point: Offset, names: Iterab
     bases = [name.removesuffix(f".log{DELETED}") for name in names or ()]
     deleted = sum(base.isdecimal() and int(base) >= first_offset for base in bases)
     if not log.segments.size_bytes:
-        # A follower may have begun again at a later offset, but never below the recovery point.
+        # A follower that fell behind begins again above its former end, and so above the recovery
+        # point. At the recovery point itself, a loss is assumed: the leader's start refutes it.
         former_start = max(first_offset, log.earliest_offset)
-        return not deleted and former_start < log.log_end_offset < recovery_point
+        return not deleted and former_start < log.log_end_offset <= recovery_point
     missing = count - _count(log, first_offset, recovery_point) - deleted
     if log.log_end_offset < recovery_point:  # Its end is gone, too. That explains one segment, or any number after a crash during a truncation.
         lacks_first = not deleted and log.segments.bases[0] > first_offset

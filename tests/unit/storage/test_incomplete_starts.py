@@ -54,8 +54,9 @@ def test_a_lost_first_segment_is_noticed_if_the_rest_is_empty() -> None:
         log.segments.active.file.truncate(0)
         reopened = await after_a_crash(files, log, recovery_point=4)
         assert lacks_segments(reopened, mark, recovery_point=4, names=[])
-        # A follower that has begun again at offset 3 has lowered the recovery point first.
-        assert not lacks_segments(reopened, mark, recovery_point=3, names=[])
+        assert lacks_segments(reopened, mark, recovery_point=3, names=[])
+        # This follower had ended at offset 2, and has begun again at the leader's start.
+        assert not lacks_segments(reopened, mark, recovery_point=2, names=[])
 
     run(main())
 

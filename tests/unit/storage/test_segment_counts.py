@@ -1,6 +1,8 @@
 from asyncio import ensure_future, run, sleep
 from bisect import bisect_left
+from itertools import combinations
 from pathlib import Path
+from shutil import copytree
 from types import SimpleNamespace
 
 import pytest
@@ -95,6 +97,52 @@ def test_a_lost_end_does_not_hide_a_hole(tmp_path, is_clean, gap):
         await manager.close(broker_epoch=NO_BROKER_EPOCH)
 
     run(main())
+
+
+@pytest.mark.parametrize("is_clean", [False, True], ids=["crash", "clean stop"])
+@pytest.mark.parametrize("is_rolled", [False, True], ids=["filled end", "empty end"])
+@pytest.mark.parametrize("lost_files", ["log", "*"])
+def test_every_choice_of_lost_segments_is_noticed(tmp_path, is_clean, is_rolled, lost_files):
+    original = tmp_path / "original"
+
+    async def write():
+        manager = manager_in(original)
+        await manager.open(CLUSTER, 1)
+        await fill(manager)
+        log = manager.logs[NAME]
+        if is_rolled:
+            log.roll()
+        bases = list(log.segments.bases)
+        await manager.close(broker_epoch=NO_BROKER_EPOCH)
+        if not is_clean:
+            (original / CLEAN_SHUTDOWN).unlink()
+        return bases
+
+    async def open_without(lost):
+        """Return whether the start has noticed a hole, and whether a lost end."""
+        path = copytree(original, tmp_path / "-".join(map(str, lost)))
+        for base in lost:
+            for file in (path / str(NAME)).glob(f"{base:020}.{lost_files}"):
+                file.unlink()
+        manager = manager_in(path)
+        await manager.open(CLUSTER, 1)
+        directory = manager.directories[0]
+        damage = manager.logs[NAME].damage
+        has_hole = bool(directory.holed or damage or damage.is_start_unexplained)
+        manager.abandon()
+        return has_hole, bool(directory.shortened)
+
+    bases = run(write())
+    assert len(bases) >= 3
+    unnoticed = []
+    for count in range(1, len(bases) + 1):
+        for lost in combinations(bases, count):
+            last_kept = max(set(bases) - set(lost), default=-1)
+            has_hole, is_shortened = run(open_without(lost))
+            has_lost_records = not is_rolled or lost != (bases[-1],)
+            if has_lost_records and not (has_hole if lost[0] < last_kept else is_shortened):
+                unnoticed.append(lost)
+    assert unnoticed == []
 
 
 @pytest.mark.parametrize(
