@@ -103,7 +103,9 @@ class DamageWatch:
 
     def _refuse_forgeries(self, content: bytes, checker: str, use: str) -> None:
         for forgery, wound in self._wounds.forgeries.items():
-            if forgery in content and not self._is_genuine(forgery, wound):
+            if forgery not in content or self._is_in_forgotten_epoch(wound):
+                continue
+            if not self._is_genuine(forgery, wound):
                 self._report(checker, f"a batch of {wound.path} with a {wound.harm} is {use}")
 
     def _is_genuine(self, forgery: bytes, wound: Wound) -> bool:
