@@ -245,6 +245,7 @@ class LogCuts(LogChecks):
         if count == len(self.segments):
             self.roll()
         self.advance_log_start(self.segments.bases[count])
+        self._forget_removed_damage()  # A scrub may have closed a segment below the start, too.
         try:
             self.segments.delete_oldest(count)
             self._snapshots.keep(self.segments.bases, is_marked=self.segments.active.marked_bytes > 0)

@@ -227,3 +227,14 @@ def test_a_roll_leaves_a_large_snapshot_to_the_next_flush(tmp_path: Path) -> Non
         append(log, batch(producer_id=1, producer_epoch=0, base_sequence=1))
 
     run(main())
+
+
+def test_damage_below_the_start_is_forgotten_when_its_segment_is_deleted() -> None:
+    log = new_log(MemoryFiles())
+    append(log, batch())
+    log.advance_log_start(1)
+    log.suspect(0, "a scrub has found it")
+    assert log.damage.ranges
+
+    assert log.delete_old_segments(0, 1) == 1
+    assert not log.damage.ranges
