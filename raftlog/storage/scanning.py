@@ -41,6 +41,7 @@ class Scan:
         view = memoryview(data)
         found: list[Found] = []
         at = 0
+        is_short = len(view) < min(self._size_bytes, self._end - self.position)
         self._size_bytes = CHUNK_BYTES
         while at < len(view):
             left_bytes = self._end - self.position
@@ -63,7 +64,7 @@ class Scan:
             found.append((self.position, header, view[at : at + size_bytes]))
             at += size_bytes
             self.position += size_bytes
-        if not view:
+        if is_short and self.problem is None:
             self.problem = "the file is shorter than it was"
         return found
 

@@ -14,6 +14,7 @@ from raftlog.storage.damage.salvage import salvage
 from raftlog.storage.damage.segment_reader import SegmentReader
 from raftlog.storage.log import Log
 from raftlog.storage.repairs import Replacement, SegmentRepairs
+from raftlog.storage.scanning import Scan
 from raftlog.testing.simulation.memory_files import MemoryFiles
 
 DIRECTORY = "/data/flights-3"
@@ -278,3 +279,14 @@ def test_an_inspection_pauses_after_each_slice(slice_bytes, slice_batches, count
     found = run(log.inspect(log.segments.holding(0), pace=Pace(pause, slice_bytes, slice_batches)))
     assert found.problem is None
     assert pauses == [(count * SIZE, count) for count in counts]
+
+
+def test_a_scan_ends_wherever_its_file_was_cut() -> None:
+    content = bytes(idempotent(0)) * 3
+    for size_bytes in range(len(content)):
+        cut = content[:size_bytes]
+        scan = Scan(0, len(content), crc=False)
+        found = scan.feed(cut)
+        assert len(found) == size_bytes // SIZE
+        assert scan.wanted() is None
+        assert scan.problem == "the file is shorter than it was"
