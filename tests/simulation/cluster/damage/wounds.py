@@ -3,6 +3,8 @@
 - Only committed batches are damaged, and only if another replica has them on its disk.
 - No two replicas are damaged at the same offsets. Of a compacted log, only one replica is damaged.
 - A replica does not lose both its batches and the files that would prove that loss.
+- No flipped bit moves the start of a leader epoch that is not flushed. After a crash, only a
+  comparison with other replicas shows that, and the manual says when none is made. Scenes do it.
 """
 
 from __future__ import annotations
@@ -22,6 +24,7 @@ from tests.simulation.cluster.fragile import FragileCluster, second_disk
 from tests.simulation.cluster.windows import WindowsMounts
 
 OFFSET_MAX: Final = 2**63 - 1
+EPOCH_MAX: Final = 31  # A leader epoch rarely passes this in one run.
 SEGMENTS_PER_FAULT: Final = 4  # Tries. Some would take a last copy.
 SIDE_FILES_PER_FAULT: Final = 2
 CHECKPOINT_SHARE: Final = 0.3  # Share of faults that also damage a checkpoint of a log directory.
@@ -156,12 +159,37 @@ class Wounds:
         path, batches = chance.choice(segments)
         harm = harms.of_segment(batches, chance)
         struck = [batch for batch in batches if harm.strikes(batch)]
+        if harm.field == "leader epoch" and self._moves_unflushed_epoch(node_id, name, path, harm):
+            return
         offsets = self._offsets_at_risk(node_id, name, path, struck)
         others = [wound for wound in self.of(name) if wound.node_id != node_id and self._is_open(wound)]
         if any(self.is_compacted(name) or _overlap(wound.offsets, offsets) for wound in others):
             return
         if self._is_possible(node_id, path, harm) and self._secure_copy(node_id, name, struck):
             self.harm(node_id, name, path, harm, offsets=offsets)
+
+    def _moves_unflushed_epoch(
+        self,
+        node_id: int,
+        name: TopicPartition,
+        path: str,
+        harm: Harm,
+    ) -> bool:
+        """True if a flipped epoch would fit between its neighbours, above the recovery point."""
+        disk = self._cluster.disks[node_id]
+        batches = stored.batches_in(bytes(disk._names[path].content))
+        place = next(place for place, batch in enumerate(batches) if harm.strikes(batch))
+        batch = batches[place]
+        points_path = f"{stored.directory_of(path)}/{RECOVERY_POINTS}"
+        if batch.end_offset <= stored.checkpointed(disk, points_path, *name):
+            return False
+
+        flipped = bytearray(batch.content)
+        flipped[harm.positions.start - batch.position] ^= 1 << harm.bit
+        lowest = _epoch_of(batches[place - 1].content) if place else 0
+        is_last = batch is batches[-1]
+        highest = EPOCH_MAX if is_last else _epoch_of(batches[place + 1].content)
+        return lowest <= _epoch_of(flipped) <= highest
 
     def _offsets_at_risk(self, node_id: int, name: TopicPartition, path: str, struck: list[Batch]) -> range:
         """After a crash, a node cuts its log at damage that a torn write would explain."""
@@ -246,6 +274,11 @@ class Wounds:
         self._cluster.note(f"damage on node {node_id}: {path}: {harm}{held}")
         for look_at in self.after_harm:
             look_at(wound)
+
+
+def _epoch_of(batch: bytes | bytearray) -> int:
+    places = harms.FIELDS["leader epoch"]
+    return int.from_bytes(batch[places.start : places.stop], "big", signed=True)
 
 
 def _overlap(left: range, right: range) -> bool:
