@@ -355,6 +355,16 @@ class Loader:
         return self.recovery_point if self.high_watermark is None else min(self.recovery_point, self.high_watermark)
 
     @property
+    def _forgotten_offset(self) -> Offset:
+        """Below here, records are deleted, and nothing can correct a false leader epoch of theirs.
+
+        The last batch before `_torn_offset` is not among them: its epoch shows whether the next
+        one is left over from a truncation.
+        """
+        deleted_offset = max(self.log_start_offset, self.stored_epochs.start_offset or 0)
+        return min(deleted_offset, self._torn_offset - 1)
+
+    @property
     def _valid_gaps_end(self) -> Offset:
         """Up to here, a gap may come from compaction, and no crash explains it.
 
@@ -506,7 +516,11 @@ class Loader:
                 self.directory.remove(aborted)
             self.recovered_offset = segment.base_offset if behind is None else behind.end_offset
             self.last_gap = None
-            problem = await segment.recover(partial(self._recovered, segment, epochs), behind=behind)
+            problem = await segment.recover(
+                partial(self._recovered, segment, epochs),
+                behind=behind,
+                forgotten_offset=self._forgotten_offset,
+            )
             if segment.layout is not None and segment.layout.size_bytes != segment.size_bytes:
                 segment.layout = None  # It is from before a truncation, and the crash has lost the newer one.
             last_offset = segment.last_offset

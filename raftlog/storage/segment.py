@@ -266,10 +266,17 @@ class Segment(CheckedSegment):
         """Yield the batches that `scan` finds; the event loop runs in between."""
         return chunks(lambda: self.file, scan)
 
-    async def recover(self, on_batches: Callable[[list[Found]], None], *, behind: BatchHeader | None = None) -> str | None:
+    async def recover(
+        self,
+        on_batches: Callable[[list[Found]], None],
+        *,
+        behind: BatchHeader | None = None,
+        forgotten_offset: Offset = 0,
+    ) -> str | None:
         """Check the batches, write them again, and rebuild the indexes. The segment ends before the first bad batch.
 
         After `resume`, this begins `behind` the last batch of the mark. Otherwise the caller removes the `.txnindex` file first.
+        The leader epochs of the batches below `forgotten_offset` are not believed.
 
         After a failed fsync, Linux takes unwritten data for written: it can be read, but no later fsync would bring it to disk.
 
@@ -285,6 +292,8 @@ class Segment(CheckedSegment):
         self.index.is_file_longer = self.time_index.is_file_longer = True
         scan = Scan(self.size_bytes, self.file.size(), crc=True)
         next_offset, epoch = (self.base_offset, -1) if behind is None else (behind.end_offset, behind.leader_epoch)
+        if next_offset <= forgotten_offset:
+            epoch = NO_LEADER_EPOCH
         async for found in self.chunks(scan):
             if found:
                 self.file.write_at(found[0][0], [batch for _, _, batch in found])
@@ -298,7 +307,8 @@ class Segment(CheckedSegment):
                     on_batches(found[:count])
                     return f"leader epoch {header.leader_epoch} after {epoch} at offset {header.base_offset}"
                 next_offset = header.end_offset
-                epoch = max(epoch, header.leader_epoch)
+                if next_offset > forgotten_offset:
+                    epoch = max(epoch, header.leader_epoch)
                 self.note_times(header)
                 self.has_empty_batches |= not header.record_count
                 self.added(last_offset=header.last_offset, max_timestamp_ms=header.max_timestamp_ms, size_bytes=header.size_bytes)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import product
+
 import pytest
 from storage_helpers import TOPIC_ID, ManualClock, append, idempotent, new_log, open_log, run
 
@@ -290,3 +292,27 @@ def test_a_scan_ends_wherever_its_file_was_cut() -> None:
         assert len(found) == size_bytes // SIZE
         assert scan.wanted() is None
         assert scan.problem == "the file is shorter than it was"
+
+
+@pytest.mark.parametrize("start_offset", [2, 4, 5, 7])
+@pytest.mark.parametrize("is_start_saved", [True, False], ids=["start saved", "start outdated"])
+def test_a_false_epoch_of_deleted_records_costs_no_others(start_offset, is_start_saved) -> None:
+    for offset, bit in product(range(min(start_offset, 5)), range(3)):
+        files = MemoryFiles()
+        log = written(files)
+        log.advance_log_start(start_offset)
+        run(log.flush())
+        true_epochs = log.epochs.entries()
+        log.abandon()
+        flip(files, offset * SIZE + EPOCH_END - 1, bit=bit)
+        files.remove(f"{FIRST}.index")  # So the start reads this segment again.
+
+        log = open_log(
+            files,
+            recovery_point=7,
+            high_watermark=7,
+            log_start_offset=start_offset if is_start_saved else 0,
+        )
+        assert log.log_end_offset == 7, (offset, bit)
+        log.advance_log_start(start_offset)
+        assert log.epochs.entries() == true_epochs, (offset, bit)
