@@ -18,7 +18,7 @@ from raftlog.storage.damage import segment_reader
 from raftlog.storage.log import Log
 from raftlog.storage.segment import Segment
 from tests.simulation.cluster.damage import harms, stored
-from tests.simulation.cluster.damage.wounds import Wound, Wounds
+from tests.simulation.cluster.damage.wounds import LOG_STARTS, Wound, Wounds
 from tests.simulation.cluster.fragile import FragileCluster
 from tests.simulation.cluster.planting import around
 
@@ -163,11 +163,17 @@ class DamageWatch:
 
     def _is_in_forgotten_epoch(self, wound: Wound) -> bool:
         """True for the leader epoch of deleted records. Nobody reads them, and the log no longer knows their epoch."""
-        node = self._cluster.nodes.get(wound.node_id)
-        if wound.harm.field != "leader epoch" or wound.name is None or node is None or node.logs is None:
+        if wound.harm.field != "leader epoch" or wound.name is None:
             return False
-        log = node.logs.get(wound.name)
-        return log is not None and all(batch.end_offset <= log.earliest_offset for batch in wound.batches)
+        node = self._cluster.nodes.get(wound.node_id)
+        log = None if node is None or node.logs is None else node.logs.get(wound.name)
+        if log is not None:
+            start_offset = log.earliest_offset
+        else:  # The node is just opening it.
+            disk = self._cluster.disks[wound.node_id]
+            path = f"{stored.directory_of(wound.path)}/{LOG_STARTS}"
+            start_offset = stored.checkpointed(disk, path, *wound.name)
+        return all(batch.end_offset <= start_offset for batch in wound.batches)
 
     def _problems_of(self, node_id: int, name: TopicPartition) -> Iterator[str]:
         """Yield what is wrong with the segments of a replica. `Watch.check_end` compares the replicas."""
