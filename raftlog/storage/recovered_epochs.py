@@ -7,7 +7,7 @@ As in an inspection, only two batches in a row can prove that the file is wrong.
 
 from __future__ import annotations
 
-from raftlog.core.log.epochs import EpochCache
+from raftlog.core.log.epochs import NO_OFFSET, EpochCache
 from raftlog.ids import NO_LEADER_EPOCH, LeaderEpoch, Offset
 from raftlog.protocol.batches import BatchHeader
 from raftlog.storage.damage.inspection import has_known_epoch
@@ -31,23 +31,43 @@ class RecoveredEpochs:
         self._stored = stored
         self._recovery_point = recovery_point
         self._torn_offset = torn_offset
+        self._previous_offset = NO_OFFSET  # Where the last batch begins.
         self._next_offset = start_offset
         self._overruled: BatchHeader | None = None  # The last batch, if the file contradicts it.
 
     def add(self, header: BatchHeader) -> None:
         epoch = self._epoch_of(header)
-        if epoch >= 0 and epoch != self._epochs.latest_epoch:
+        if self._corrects_previous_batch(epoch):
+            self._epochs.truncate_from_end(self._previous_offset)
+        if epoch > self._epochs.latest_epoch:
             self._fill_gap(end_offset=header.base_offset, epoch_max=epoch)
             self._epochs.assign(epoch, header.base_offset)
+        self._previous_offset = header.base_offset
         self._next_offset = header.end_offset
 
     def finish(self, end_offset: Offset) -> None:
         """Add the epochs that begin between the last batch and the end of the log."""
         self._fill_gap(end_offset=end_offset, epoch_max=self._stored.latest_epoch)
 
+    def _corrects_previous_batch(self, epoch: LeaderEpoch) -> bool:
+        """True if a lower `epoch` contradicts nothing but the batch before it.
+
+        Otherwise the batch with the lower epoch is the damaged one. It must not remove the epochs
+        of all earlier records.
+        """
+        if not 0 <= epoch < self._epochs.latest_epoch:
+            return False
+        *earlier, latest = self._epochs.entries()
+        _, start_offset = latest
+        if start_offset != self._previous_offset or latest in self._stored.entries():
+            return False
+        return all(earlier_epoch <= epoch for earlier_epoch, _ in earlier)
+
     def _epoch_of(self, header: BatchHeader) -> LeaderEpoch:
         previous = self._overruled
         self._overruled = None
+        if previous is not None and previous.leader_epoch != header.leader_epoch:
+            previous = None  # They do not vouch for each other.
         if previous is None and header.end_offset > self._torn_offset:
             return header.leader_epoch
         if has_known_epoch(header, self._stored):

@@ -302,13 +302,12 @@ class Segment(CheckedSegment):
                     on_batches(found[:count])
                     return f"offset {header.base_offset} where {next_offset} or more is expected"
                 # A placeholder for deleted offsets has no epoch, because the log has forgotten it.
-                is_older = header.leader_epoch < epoch and header.leader_epoch != NO_LEADER_EPOCH
-                if is_older:  # It was truncated before the crash.
-                    on_batches(found[:count])
-                    return f"leader epoch {header.leader_epoch} after {epoch} at offset {header.base_offset}"
+                if header.end_offset > forgotten_offset and header.leader_epoch != NO_LEADER_EPOCH:
+                    if header.leader_epoch < epoch:  # It was truncated before the crash.
+                        on_batches(found[:count])
+                        return f"leader epoch {header.leader_epoch} after {epoch} at offset {header.base_offset}"
+                    epoch = header.leader_epoch
                 next_offset = header.end_offset
-                if next_offset > forgotten_offset:
-                    epoch = max(epoch, header.leader_epoch)
                 self.note_times(header)
                 self.has_empty_batches |= not header.record_count
                 self.added(last_offset=header.last_offset, max_timestamp_ms=header.max_timestamp_ms, size_bytes=header.size_bytes)

@@ -297,14 +297,14 @@ def test_a_scan_ends_wherever_its_file_was_cut() -> None:
 @pytest.mark.parametrize("start_offset", [2, 4, 5, 7])
 @pytest.mark.parametrize("is_start_saved", [True, False], ids=["start saved", "start outdated"])
 def test_a_false_epoch_of_deleted_records_costs_no_others(start_offset, is_start_saved) -> None:
-    for offset, bit in product(range(min(start_offset, 5)), range(3)):
+    for offset, bit in product(range(min(start_offset, 5)), (0, 1, 2, 31)):
         files = MemoryFiles()
         log = written(files)
         log.advance_log_start(start_offset)
         run(log.flush())
         true_epochs = log.epochs.entries()
         log.abandon()
-        flip(files, offset * SIZE + EPOCH_END - 1, bit=bit)
+        flip(files, offset * SIZE + EPOCH_END - 1 - bit // 8, bit=bit % 8)
         files.remove(f"{FIRST}.index")  # So the start reads this segment again.
 
         log = open_log(
@@ -316,3 +316,32 @@ def test_a_false_epoch_of_deleted_records_costs_no_others(start_offset, is_start
         assert log.log_end_offset == 7, (offset, bit)
         log.advance_log_start(start_offset)
         assert log.epochs.entries() == true_epochs, (offset, bit)
+
+
+@pytest.mark.parametrize("bit", [0, 1])
+def test_a_low_epoch_at_the_start_of_a_segment_does_not_remove_earlier_ones(bit: int) -> None:
+    files = MemoryFiles()
+    written(files, flushed_count=2).abandon()
+    path = f"{DIRECTORY}/{5:020}.log"
+    content = bytearray(files.read(path))
+    content[EPOCH_END - 1] ^= 1 << bit
+    files.replace(path, bytes(content))
+
+    log = open_log(files, recovery_point=2, high_watermark=2)
+    assert log.epochs.entries() == EPOCHS
+    found = run(log.inspect(log.segments.holding(5)))
+    assert "the batch at offset 5 has the wrong leader epoch" in found.problem
+
+
+def test_a_high_epoch_at_the_end_of_a_segment_does_not_move_an_earlier_start() -> None:
+    files = MemoryFiles()
+    written(files, flushed_count=4).abandon()
+    flip(files, 4 * SIZE + EPOCH_END - 1, bit=2)
+    assert open_log(files, recovery_point=4, high_watermark=4).epochs.entries() == EPOCHS
+
+
+def test_batches_with_different_epochs_do_not_overrule_the_checkpoint() -> None:
+    files = MemoryFiles()
+    written(files, flushed_count=3).abandon()
+    flip(files, 2 * SIZE + EPOCH_END - 1, bit=1)
+    assert open_log(files, recovery_point=3, high_watermark=3).epochs.entries() == EPOCHS
