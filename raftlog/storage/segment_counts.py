@@ -10,8 +10,10 @@ from bisect import bisect_right
 from collections.abc import Iterable
 from typing import Final
 
+from raftlog.errors import StorageError
 from raftlog.ids import Offset
 from raftlog.storage.log import Log
+from raftlog.storage.segment import Segment
 from raftlog.storage.segment_files import DELETED, LOG_SUFFIX, file_name
 from raftlog.storage.stray_indexes import lost_bases_of
 
@@ -85,4 +87,14 @@ def has_unexplained_start(log: Log, names: Iterable[str]) -> bool:
 
 def _has_gap(log: Log, start_offset: Offset) -> bool:
     """True if a segment after `start_offset` ends before the next one begins. This reads the end of each segment."""
-    return any(segment.locate_end(end)[1] < end for segment, end in log.segments.rolled() if end > start_offset)
+    later = ((segment, end) for segment, end in log.segments.rolled() if end > start_offset)
+    return any(may_end_before(segment, end) for segment, end in later)
+
+
+def may_end_before(segment: Segment, offset: Offset) -> bool:
+    """True unless the segment's last batches are read, and reach `offset`. May block."""
+    try:
+        _, end_offset = segment.locate_end(offset)
+    except StorageError:  # A bad block is damage to one log, and no failure of the whole disk.
+        return True
+    return end_offset < offset

@@ -21,7 +21,7 @@ from raftlog.storage.directory import LogDirectory
 from raftlog.storage.indexes import RELATIVE_OFFSET_MAX
 from raftlog.storage.log import Log
 from raftlog.storage.repairs import SegmentRepairs
-from raftlog.storage.segment_counts import first_offset_in
+from raftlog.storage.segment_counts import first_offset_in, may_end_before
 
 FLIPPED_BITS_MAX: Final = 12  # Two characters of an id. Two random ids differ in about 60 bits.
 REMOVED: Final = "segments were removed while the node was stopped"
@@ -122,8 +122,7 @@ class LostSegments:
     def _suspect_short_segments(self) -> None:
         """This reads the end of each segment."""
         for segment, end_offset in self.log.segments.rolled():
-            _, found_end_offset = segment.locate_end(end_offset)
-            if found_end_offset < end_offset:
+            if may_end_before(segment, end_offset):
                 self.log.damage.add(DamagedRange(start_offset=segment.base_offset, end_offset=end_offset, reason=REMOVED))
                 self.log.damage.replay_from(segment.base_offset)  # Their aborted transactions may be gone, too.
 

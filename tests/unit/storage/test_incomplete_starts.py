@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from raftlog.storage.handles import OpenFiles, PartitionDirectory
 from raftlog.storage.log import Log
-from raftlog.storage.segment_counts import lacks_segments, mark_of
+from raftlog.storage.segment_counts import lacks_segments, mark_of, may_end_before
 from raftlog.storage.segment_files import CHECKSUMS_SUFFIX
 from raftlog.testing.simulation.memory_files import MemoryFiles
 from raftlog.testing.simulation.virtual_time import run
@@ -73,5 +73,17 @@ def test_a_scrub_replaces_the_checksums_of_a_segment_that_a_start_has_checked() 
         found = await reopened.inspect(segment)
         assert not [file async for file in reopened.rebuild_segment_files(segment, found)]
         segment.load_checksums()  # It raises ValueError for a damaged file.
+
+    run(main())
+
+
+def test_a_segment_whose_end_is_unreadable_may_end_early() -> None:
+    async def main() -> None:
+        files = MemoryFiles()
+        log = await filled(files, 0, 0, 0, 0)
+        segment = log.segments.holding(0)
+        assert not may_end_before(segment, 3)
+        files._names[segment.path()].unreadable = range(segment.size_bytes - 1, segment.size_bytes)
+        assert may_end_before(segment, 3)
 
     run(main())
