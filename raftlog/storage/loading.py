@@ -309,10 +309,14 @@ class Loader:
         if not len(self.epochs) or first.size_bytes < HEADER_BYTES:
             return
         start_offset = self.epochs.entries()[0][1]
-        if start_offset > first.base_offset:
+        if start_offset <= first.base_offset:
+            return
+        try:
             header = parse_header(first.file.read_at(0, HEADER_BYTES))
-            if header.leader_epoch >= 0 and header.base_offset < start_offset:
-                self.log_start_offset = start_offset
+        except StorageError:
+            return  # In doubt, no record is hidden. A read or the scrub reports the bad block.
+        if header.leader_epoch >= 0 and header.base_offset < start_offset:
+            self.log_start_offset = start_offset
 
     async def _trusted(self, names: set[str]) -> tuple[Offset, int]:
         """Return where the trusted part of the log ends, and the index of the first segment that must be checked."""

@@ -345,3 +345,13 @@ def test_batches_with_different_epochs_do_not_overrule_the_checkpoint() -> None:
     written(files, flushed_count=3).abandon()
     flip(files, 2 * SIZE + EPOCH_END - 1, bit=1)
     assert open_log(files, recovery_point=3, high_watermark=3).epochs.entries() == EPOCHS
+
+
+def test_a_log_without_a_stored_start_opens_although_its_first_block_is_bad() -> None:
+    files = MemoryFiles()
+    log = written(files)
+    log.advance_log_start(2)
+    run(log.close())
+    files._names[f"{FIRST}.log"].unreadable = range(SIZE)
+    log = open_log(files, recovery_point=7, clean_shutdown=True, is_start_unknown=True)
+    assert log.log_end_offset == 7
