@@ -133,7 +133,13 @@ class ProducerSnapshots:
 
         The newest stays. An active segment that `is_marked` is large, and keeps the one before it, too. Otherwise a cut below the newest
         would read the whole segment.
+
+        None stays below the first segment. The batches that would bring it up to date are gone, so
+        it would refuse a producer's next sequence, or keep a finished transaction open.
         """
+        first_offset = min(bases, default=0)
+        outdated = [offset for offset in self._offsets if offset < first_offset]
+        self._remove([offset for offset in outdated if not self._is_held(offset)])
         kept = 2 if is_marked and len(self._offsets) > 1 and self._offsets[-2] > max(bases, default=0) else 1
         self._remove([offset for offset in self._offsets[:-kept] if offset not in bases and not self._is_held(offset)])
 

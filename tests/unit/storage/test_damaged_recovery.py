@@ -355,3 +355,16 @@ def test_a_log_without_a_stored_start_opens_although_its_first_block_is_bad() ->
     files._names[f"{FIRST}.log"].unreadable = range(SIZE)
     log = open_log(files, recovery_point=7, clean_shutdown=True, is_start_unknown=True)
     assert log.log_end_offset == 7
+
+
+def test_a_snapshot_is_not_used_without_the_batches_that_followed_it() -> None:
+    files = MemoryFiles()
+    log = written(files)
+    log.roll()  # The crash comes before this snapshot is written.
+    log.advance_log_start(7)
+    log.delete_old_segments(0, 7)
+    log.abandon()
+
+    log = open_log(files, recovery_point=7, log_start_offset=7)
+    append(log, idempotent(7), epoch=3)
+    assert log.log_end_offset == 8
