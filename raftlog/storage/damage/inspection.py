@@ -77,7 +77,7 @@ class Inspection:
     ends_early: bool = False  # There is a gap between the last batch and the next segment.
     is_unreadable: bool = False  # The problem is a read error.
     is_old_format: bool = False  # The problem is no damage, and the segment must stay as it is.
-    is_layout_wrong: bool = False  # The problem is that the gaps differ from their checksum.
+    is_layout_wrong: bool = False  # The problem is that some gap is false, or may be.
     are_indexes_wrong: bool = False
     is_aborted_wrong: bool = False
     are_epochs_wrong: bool = False  # The log's leader epochs, not those of the batches.
@@ -136,6 +136,8 @@ class _Walk:
         self.slice_batch_count = 0  # Of the last `feed`.
         self._expected = expected
         self.next_offset = expected.base_offset
+        self._last_position = 0  # Of the last batch that was checked.
+        self._first_gap_position: int | None = None  # Of the batch after that gap.
         self._epoch: LeaderEpoch | None = None  # The batches have it up to `_epoch_end`.
         self._epoch_end: Offset = 0
         self._unexplained: BatchHeader | None = None  # The last batch, if the log has another epoch for it.
@@ -170,6 +172,7 @@ class _Walk:
         if base_offset != self.next_offset:
             self._note_gap(base_offset)
         self.next_offset = end_offset
+        self._last_position = self.position
         if header.leader_epoch != self._epoch or end_offset > self._epoch_end:
             self._check_epoch(header)
         if header.record_count == 0 and is_missing(header):
@@ -180,6 +183,8 @@ class _Walk:
     def _note_gap(self, end_offset: Offset) -> None:
         if end_offset < self.next_offset:
             raise CorruptMessage(f"offset {end_offset} follows offset {self.next_offset - 1}")
+        if not self.result.has_gaps:
+            self._first_gap_position = self.position
         self.result.has_gaps = True
         self.result.gaps_crc = with_gap(self.result.gaps_crc, start_offset=self.next_offset, end_offset=end_offset)
 
@@ -221,6 +226,9 @@ class _Walk:
             raise CorruptMessage(f"the last batch ends after offset {expected.end_offset - 1}")
         if expected.is_closed and self.next_offset < expected.end_offset:
             self.result.ends_early = True
+            if self._is_last_offset_doubtful():
+                self.result.is_layout_wrong = True
+                raise CorruptMessage("the last batch has a gap on both sides, and no other one has")
             if not self._may_end_early():
                 raise CorruptMessage(f"offsets {self.next_offset} to {expected.end_offset - 1} are missing")
         layout = expected.layout
@@ -230,6 +238,15 @@ class _Walk:
             raise CorruptMessage("the offsets of the batches differ from their checksum")
         if self._indexes is not None:
             self._indexes.finish(size_bytes=self.position, end_offset=self.next_offset)
+
+    def _is_last_offset_doubtful(self) -> bool:
+        """True if the only sign of compaction in a segment that ends early is its last offset.
+
+        No CRC covers that offset, and with the following batches lost, nothing contradicts it.
+        """
+        if self._expected.may_be_compacted or self._expected.layout is not None:
+            return False
+        return self._first_gap_position == self._last_position > 0
 
     def _may_end_early(self) -> bool:
         """True if the gap before the next segment is no damage. Only Apache Kafka leaves such gaps."""

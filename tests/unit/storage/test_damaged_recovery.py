@@ -5,7 +5,7 @@ from __future__ import annotations
 from itertools import product
 
 import pytest
-from storage_helpers import TOPIC_ID, ManualClock, append, idempotent, new_log, open_log, run
+from storage_helpers import TOPIC_ID, ManualClock, append, config_of, idempotent, new_log, open_log, run
 
 from raftlog.errors import RecordsDamaged
 from raftlog.ids import NO_LEADER_EPOCH
@@ -368,3 +368,21 @@ def test_a_snapshot_is_not_used_without_the_batches_that_followed_it() -> None:
     log = open_log(files, recovery_point=7, log_start_offset=7)
     append(log, idempotent(7), epoch=3)
     assert log.log_end_offset == 8
+
+
+@pytest.mark.parametrize("policy", ["delete", "compact"])
+def test_a_false_last_offset_does_not_make_a_lost_segment_look_compacted(policy: str) -> None:
+    files = MemoryFiles()
+    log = new_log(files)
+    for offset in range(20):
+        if offset in (2, 19):
+            log.roll()
+        append(log, idempotent(offset))
+    run(log.close())
+    files.remove(f"{DIRECTORY}/{2:020}.log")
+    flip(files, SIZE + OFFSET_END - 1, bit=3)
+
+    config = config_of(cleanup_policy=(policy,))
+    log = open_log(files, config=config, recovery_point=20, clean_shutdown=True)
+    found = run(log.inspect(log.segments.holding(0)))
+    assert found.is_layout_wrong == (policy == "delete")
