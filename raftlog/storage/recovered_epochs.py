@@ -32,6 +32,7 @@ class RecoveredEpochs:
         self._recovery_point = recovery_point
         self._torn_offset = torn_offset
         self._previous_offset = NO_OFFSET  # Where the last batch begins.
+        self._previous_epoch = NO_LEADER_EPOCH
         self._next_offset = start_offset
         self._overruled: BatchHeader | None = None  # The last batch, if the file contradicts it.
 
@@ -39,10 +40,13 @@ class RecoveredEpochs:
         epoch = self._epoch_of(header)
         if self._corrects_previous_batch(epoch):
             self._epochs.truncate_from_end(self._previous_offset)
+        elif 0 <= epoch < self._epochs.latest_epoch:
+            self._go_back_if_confirmed(epoch, header)
         if epoch > self._epochs.latest_epoch:
             self._fill_gap(end_offset=header.base_offset, epoch_max=epoch)
             self._epochs.assign(epoch, header.base_offset)
         self._previous_offset = header.base_offset
+        self._previous_epoch = epoch
         self._next_offset = header.end_offset
 
     def finish(self, end_offset: Offset) -> None:
@@ -62,6 +66,17 @@ class RecoveredEpochs:
         if start_offset != self._previous_offset or latest in self._stored.entries():
             return False
         return all(earlier_epoch <= epoch for earlier_epoch, _ in earlier)
+
+    def _go_back_if_confirmed(self, epoch: LeaderEpoch, header: BatchHeader) -> None:
+        """Believe a lower `epoch` that the batch before it or the file has, too.
+
+        The higher one is then false, or is from before the log was given to another topic.
+        """
+        is_flushed = header.end_offset <= self._torn_offset
+        if epoch == self._previous_epoch:
+            self._epochs.assign(epoch, self._previous_offset)
+        elif is_flushed and epoch == self._stored.epoch_at(header.last_offset):
+            self._epochs.assign(epoch, header.base_offset)
 
     def _epoch_of(self, header: BatchHeader) -> LeaderEpoch:
         previous = self._overruled

@@ -386,3 +386,35 @@ def test_a_false_last_offset_does_not_make_a_lost_segment_look_compacted(policy:
     log = open_log(files, config=config, recovery_point=20, clean_shutdown=True)
     found = run(log.inspect(log.segments.holding(0)))
     assert found.is_layout_wrong == (policy == "delete")
+
+
+@pytest.mark.parametrize(("count", "flushed_count"), [(4, 4), (5, 3), (6, 5)])
+def test_a_log_keeps_the_lower_epoch_of_its_new_topic(count: int, flushed_count: int) -> None:
+    files = MemoryFiles()
+    log = new_log(files)
+    for offset in range(count):
+        if offset == 3:
+            log.roll()
+        append(log, idempotent(offset), epoch=7 if offset < 3 else 0)
+        if offset + 1 == flushed_count:
+            run(log.flush())
+    log.abandon()
+    files.remove(f"{FIRST}.index")  # So the start reads this segment again.
+
+    log = open_log(files, recovery_point=flushed_count, high_watermark=flushed_count)
+    assert log.log_end_offset == count
+    assert log.epochs.entries() == [(0, 3)]
+
+
+def test_two_false_epochs_of_deleted_records_do_not_replace_the_later_ones() -> None:
+    files = MemoryFiles()
+    log = written(files)
+    log.advance_log_start(4)
+    run(log.flush())
+    log.abandon()
+    flip(files, SIZE + EPOCH_END - 1, bit=3)
+    flip(files, 2 * SIZE + EPOCH_END - 1, bit=4)
+    files.remove(f"{FIRST}.index")  # So the start reads this segment again.
+
+    log = open_log(files, recovery_point=7, high_watermark=7, log_start_offset=4)
+    assert log.epochs.entries() == [(3, 4)]
