@@ -360,13 +360,8 @@ class Loader:
 
     @property
     def _forgotten_offset(self) -> Offset:
-        """Below here, records are deleted, and nothing can correct a false leader epoch of theirs.
-
-        The last batch before `_torn_offset` is not among them: its epoch shows whether the next
-        one is left over from a truncation.
-        """
-        deleted_offset = max(self.log_start_offset, self.stored_epochs.start_offset or 0)
-        return min(deleted_offset, self._torn_offset - 1)
+        """Below here, records are deleted, and nothing can correct a false epoch of theirs."""
+        return max(self.log_start_offset, self.stored_epochs.start_offset or 0)
 
     @property
     def _valid_gaps_end(self) -> Offset:

@@ -418,3 +418,19 @@ def test_two_false_epochs_of_deleted_records_do_not_replace_the_later_ones() -> 
 
     log = open_log(files, recovery_point=7, high_watermark=7, log_start_offset=4)
     assert log.epochs.entries() == [(3, 4)]
+
+
+@pytest.mark.parametrize("offset", [0, 1])
+@pytest.mark.parametrize("high_watermark", [0, 2])
+def test_deleted_epochs_do_not_count_above_an_old_high_watermark(offset, high_watermark) -> None:
+    files = MemoryFiles()
+    log = written(files)
+    log.advance_log_start(2)
+    run(log.flush())
+    log.abandon()
+    flip(files, offset * SIZE + EPOCH_END - 1, bit=3)
+    files.remove(f"{FIRST}.index")  # So the start reads this segment again.
+
+    log = open_log(files, recovery_point=7, high_watermark=high_watermark, log_start_offset=2)
+    assert log.log_end_offset == 7
+    assert log.epochs.entries() == [(2, 2), (3, 3)]
