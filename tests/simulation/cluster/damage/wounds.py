@@ -177,8 +177,12 @@ class Wounds:
     ) -> bool:
         """True if a flipped epoch would fit between its neighbours, above the recovery point."""
         disk = self._cluster.disks[node_id]
-        batches = stored.batches_in(bytes(disk._names[path].content))
-        place = next(place for place, batch in enumerate(batches) if harm.strikes(batch))
+        batches: list[Batch] = []
+        for other_path, inode in stored.segments_of(disk, name).items():
+            for each in stored.batches_in(bytes(inode.content)):
+                if other_path == path and harm.strikes(each):
+                    place = len(batches)
+                batches.append(each)
         batch = batches[place]
         points_path = f"{stored.directory_of(path)}/{RECOVERY_POINTS}"
         if batch.end_offset <= stored.checkpointed(disk, points_path, *name):
