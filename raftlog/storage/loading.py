@@ -520,10 +520,9 @@ class Loader:
                 behind=behind,
                 forgotten_offset=self._forgotten_offset,
             )
-            if segment.layout is not None and segment.layout.size_bytes != segment.size_bytes:
-                segment.layout = None  # It is from before a truncation, and the crash has lost the newer one.
             last_offset = segment.last_offset
             end_offset = segment.base_offset if last_offset is None else last_offset + 1
+            self._drop_outdated_layout(place, end_offset)
             if problem is not None:
                 await self._before_cut(place, end_offset)
             await self._check_last_offset(place)
@@ -543,6 +542,22 @@ class Loader:
         epochs.finish(end_offset)
         self.recovery_point = min(self.recovery_point, end_offset)
         return end_offset
+
+    def _drop_outdated_layout(self, place: int, end_offset: Offset) -> None:
+        """Drop a layout from before a truncation. The crash has lost the newer one.
+
+        It stays if it shows that a flushed segment has lost its end. In a compacted log, nothing
+        else tells that from a gap.
+        """
+        segment = self.segments[place]
+        layout = segment.layout
+        if layout is None or layout.size_bytes == segment.size_bytes:
+            return
+        is_last = place == len(self.segments) - 1
+        is_followed = not is_last and self.segments[place + 1].base_offset == layout.end_offset
+        is_shorter = segment.size_bytes < layout.size_bytes and end_offset < layout.end_offset
+        if not (is_followed and is_shorter and layout.end_offset <= self.recovery_point):
+            segment.layout = None
 
     async def _before_cut(self, place: int, end_offset: Offset) -> None:
         """Save what is intact behind the first bad batch, at `end_offset`. Raises Mended if no crash explains that batch."""

@@ -434,3 +434,23 @@ def test_deleted_epochs_do_not_count_above_an_old_high_watermark(offset, high_wa
     log = open_log(files, recovery_point=7, high_watermark=high_watermark, log_start_offset=2)
     assert log.log_end_offset == 7
     assert log.epochs.entries() == [(2, 2), (3, 3)]
+
+
+@pytest.mark.parametrize("high_watermark", [None, 0, 5])
+@pytest.mark.parametrize("kept_bytes", [0, 3 * SIZE, 3 * SIZE + 20])
+def test_a_compacted_segment_that_was_cut_does_not_pass_for_cleaned(high_watermark, kept_bytes):
+    files = MemoryFiles()
+    log = new_log(files, cleanup_policy=("compact",))
+    for offset in range(5):
+        append(log, idempotent(offset))
+    log.roll()
+    run(log.flush())
+    log.abandon()
+    files.replace(f"{FIRST}.log", files.read(f"{FIRST}.log")[:kept_bytes])
+
+    config = config_of(cleanup_policy=("compact",))
+    log = open_log(files, config=config, recovery_point=5, high_watermark=high_watermark)
+    if log.log_end_offset == 5:  # Otherwise it fetches the rest again.
+        assert log.damage.ranges
+        found = run(log.inspect(log.segments.holding(0)))
+        assert found.problem or found.missing
