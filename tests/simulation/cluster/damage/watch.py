@@ -156,6 +156,7 @@ class DamageWatch:
             if (
                 is_evident
                 and not self._is_in_forgotten_epoch(wound)
+                and not self._is_deleted_segment(wound.node_id, wound.name, wound.path)
                 and not wound.path.endswith((".index", ".timeindex"))
                 and self._wounds.is_in_place(wound)
             ):
@@ -175,6 +176,18 @@ class DamageWatch:
             start_offset = stored.checkpointed(disk, path, *wound.name)
         return all(batch.end_offset <= start_offset for batch in wound.batches)
 
+    def _is_deleted_segment(self, node_id: int, name: TopicPartition | None, path: str) -> bool:
+        """True if a segment lies below the start of its log. It only waits for its removal."""
+        node = self._cluster.nodes.get(node_id)
+        if name is None or node is None or node.logs is None:
+            return False
+        log = node.logs.get(name)
+        if log is None:
+            return False
+        segments = log.segments.from_offset(0)
+        filled = (each for each in segments if each.path() == path and each.size_bytes)
+        return any(log.offsets_of(each).stop <= log.earliest_offset for each in filled)
+
     def _problems_of(self, node_id: int, name: TopicPartition) -> Iterator[str]:
         """Yield what is wrong with the segments of a replica. `Watch.check_end` compares the replicas."""
         disk = self._cluster.disks[node_id]
@@ -183,6 +196,8 @@ class DamageWatch:
         start_offset = 0 if hosted is None else hosted.log.log_start_offset
         end_offset = None
         for path, inode in stored.segments_of(disk, name).items():
+            if self._is_deleted_segment(node_id, name, path):
+                continue
             batches = stored.batches_in(bytes(inode.content))
             base_offset = int(stored.name_of(path).removesuffix(".log"))
             if stored.size_of(batches) != len(inode.content):
