@@ -127,6 +127,8 @@ class CheckedSegment(SegmentFiles):
             return
         if found[0] != claimed[0] and scan.problem is None:
             self._report_damage(TIME_INDEX_SUFFIX)
+        if scan.problem is not None:
+            self.has_understated_times = True  # The batches behind the damage may be newer.
         is_complete = scan.problem is None and size_bytes == self.size_bytes
         if found[0] > self.max_timestamp_ms or (is_complete and (found[0] != claimed[0] or found[1] < claimed[1])):
             self.max_timestamp_ms, self.max_timestamp_offset = found[0], max(found[1], self.base_offset)

@@ -109,6 +109,18 @@ def test_retention_deletes_no_young_records(name: str, is_rolled: bool, is_prepa
         assert log.delete_old_segments(now_ms, COUNT) == count or (name == "empty" and count)  # Then the time of the file counts.
 
 
+@pytest.mark.parametrize("name", ["zeros", "cut", "earlier times"])
+@pytest.mark.parametrize("offset", [0, COUNT - 1])
+def test_a_segment_whose_age_is_not_proven_expires_by_its_last_write(name, offset) -> None:
+    log = damaged(".timeindex", TIMES[name], is_rolled=True)
+    files = log._directory.files
+    files._names[f"{FIRST}.log"].content[(offset + 1) * SIZE - 1] ^= 1
+    files.set_modified_ms(f"{FIRST}.log", T0 + COUNT - 1)
+    for now_ms, count in ((T0 + 1000 + COUNT - 1, 0), (T0 + 1000 + COUNT, 1)):
+        run(log.segments.check_expired(now_ms))
+        assert log.delete_old_segments(now_ms, COUNT) == count
+
+
 @pytest.mark.parametrize("is_rolled", [True, False])
 @pytest.mark.parametrize("name", TIMES)
 def test_a_search_by_time_skips_no_records(name: str, is_rolled: bool, caplog: pytest.LogCaptureFixture) -> None:
