@@ -99,7 +99,11 @@ async def inspect(reader: SegmentReader, expected: ExpectedSegment, indexes: Seg
             position = walk.position
             left_bytes = size_bytes - position
             chunk = await reader.read(position, min(wanted_bytes, left_bytes))
-            wanted_bytes = walk.feed(chunk, left_bytes=left_bytes)
+            try:
+                wanted_bytes = walk.feed(chunk, left_bytes=left_bytes)
+            except (CorruptMessage, UnsupportedForMessageFormat):
+                await pace.pause(len(chunk), walk.slice_batch_count)  # These were read, too.
+                raise
             await pace.pause(walk.position - position, walk.slice_batch_count)
         _require_whole_file(reader, expected)
         walk.finish()
