@@ -137,11 +137,11 @@ class _Walk:
         self.result = Inspection()
         self._pace = pace
         self.position = 0
-        self.slice_batch_count = 0  # Of the last `feed`.
+        self.slice_batch_count = 0  # How many batches the last `feed` has checked.
         self._expected = expected
         self.next_offset = expected.base_offset
-        self._last_position = 0  # Of the last batch that was checked.
-        self._first_gap_position: int | None = None  # Of the batch after that gap.
+        self._last_position = 0  # Where the last checked batch begins.
+        self._first_gap_position: int | None = None  # Where the batch after it begins.
         self._epoch: LeaderEpoch | None = None  # The batches have it up to `_epoch_end`.
         self._epoch_end: Offset = 0
         self._unexplained: BatchHeader | None = None  # The last batch, if the log has another epoch for it.

@@ -11,7 +11,7 @@ from raftlog.protocol.batches import CRC_START
 from raftlog.testing.simulation.memory_files import MemoryFiles
 
 DIRECTORY = "/data/flights-3"
-EPOCHS = (2, 2, 2, 3, 3, 3, 4, 4, 4)  # Of the batches, which have one record each.
+EPOCHS = (2, 2, 2, 3, 3, 3, 4, 4, 4)  # Each batch has one record, and one of these epochs.
 SIZE = len(idempotent(0))
 # The byte and the bit in a batch.
 FLIPS = {
