@@ -246,11 +246,15 @@ class _Walk:
     def _is_last_offset_doubtful(self) -> bool:
         """True if the only sign of compaction in a segment that ends early is its last offset.
 
-        No CRC covers that offset, and with the following batches lost, nothing contradicts it.
+        No CRC covers that offset, and with the following batches lost, no batch contradicts it.
+        Compaction often leaves a single batch, so that is doubted only if the time index differs.
         """
         if self._expected.may_be_compacted or self._expected.layout is not None:
             return False
-        return self._first_gap_position == self._last_position > 0
+        if self._first_gap_position != self._last_position:
+            return False
+        is_contradicted = self._indexes is not None and self._indexes.has_time_entry_in_gap
+        return self._last_position > 0 or is_contradicted
 
     def _may_end_early(self) -> bool:
         """True if the gap before the next segment is no damage. Only Apache Kafka leaves such gaps."""
@@ -279,6 +283,7 @@ class _IndexCheck:
         self._time_entries = indexes.times.entries()
         self._entry_offset, self._entry_position = next(self._offset_entries, (NEVER, NEVER))
         self._time_ms, self._time_offset = next(self._time_entries, (NEVER, NEVER))
+        self.has_time_entry_in_gap = False
         self._indexed_position = 0
         self._last_position = 0
         self._max_timestamp_ms = NO_TIMESTAMP
@@ -299,6 +304,7 @@ class _IndexCheck:
             self._max_timestamp_ms = header.max_timestamp_ms
         while self._time_offset <= header.base_offset + header.last_offset_delta:
             self._result.are_indexes_wrong |= self._time_ms != self._max_timestamp_ms
+            self.has_time_entry_in_gap |= self._time_offset < header.base_offset
             self._time_ms, self._time_offset = next(self._time_entries, (NEVER, NEVER))
         while self._marker_offset <= header.base_offset + header.last_offset_delta:
             self._check_aborted_entry(header, chunk[at : at + header.size_bytes])

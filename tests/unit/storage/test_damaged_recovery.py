@@ -454,3 +454,23 @@ def test_a_compacted_segment_that_was_cut_does_not_pass_for_cleaned(high_waterma
         assert log.damage.ranges
         found = run(log.inspect(log.segments.holding(0)))
         assert found.problem or found.missing
+
+
+@pytest.mark.parametrize("is_flipped", [True, False], ids=["flipped", "compacted by Kafka"])
+def test_the_time_index_tells_whether_the_only_batch_has_a_false_offset(is_flipped: bool) -> None:
+    files = MemoryFiles()
+    log = new_log(files)
+    for offset in range(20):
+        if offset in (1, 19):
+            log.roll()
+        append(log, idempotent(offset))
+    run(log.close())
+    files.remove(f"{DIRECTORY}/{1:020}.log")
+    flip(files, OFFSET_END - 1, bit=3)
+    if not is_flipped:
+        path = f"{DIRECTORY}/{0:020}.timeindex"
+        files.replace(path, files.read(path)[:8] + (8).to_bytes(4, "big"))
+
+    log = open_log(files, recovery_point=20, clean_shutdown=True)
+    found = run(log.inspect(log.segments.holding(0)))
+    assert found.is_layout_wrong == is_flipped
