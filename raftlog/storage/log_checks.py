@@ -163,11 +163,17 @@ class LogChecks(LogState):
     # --- whole segments ---
 
     async def check_newest(self, segment: Segment) -> None:
-        """As `Segment.check_newest`. Raises RecordsDamaged if the segment can't be read."""
+        """As `Segment.check_newest`. Raises RecordsDamaged unless all its batches are there."""
         try:
             await segment.check_newest()
         except StorageError as error:
             raise self.suspect(segment.base_offset, str(error)) from error
+        end_offset = segment.unconfirmed_end_offset
+        if end_offset is None or segment.is_removed or segment is self.segments.active:
+            return
+        if segment.end_problem(end_offset=end_offset, next_offset=self.offsets_of(segment).stop):
+            await self.require_intact(segment)  # The missing batches may have been the newest.
+        segment.unconfirmed_end_offset = None
 
     async def require_intact(self, segment: Segment) -> None:
         """Inspect a segment now. Raises RecordsDamaged, KafkaStorageError."""

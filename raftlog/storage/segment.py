@@ -83,6 +83,7 @@ class Segment(CheckedSegment):
     def seal(self) -> None:
         """Complete the time index and free reserved room: nothing more will be appended."""
         self.time_index.append(self.max_timestamp_ms, self.max_timestamp_offset)
+        self.unconfirmed_end_offset = None
         if self._may_be_reserved and not self.is_missing():
             self.file.truncate(self.size_bytes)
             self._may_be_reserved = False

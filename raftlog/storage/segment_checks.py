@@ -111,16 +111,22 @@ class CheckedSegment(SegmentFiles):
     def _check_newest(self) -> Steps[None]:
         """Compare `newest` with the batches from its offset on. If it is wrong, find it in all batches. A truncation ends this early."""
         claimed, cuts, size_bytes = self.newest(), self.cut_count, self.size_bytes
+        end_offset = self.base_offset
+
+        def note(header: BatchHeader) -> None:
+            nonlocal end_offset
+            end_offset = header.end_offset
+            self.note_times(header)
 
         def is_wanted() -> bool:
             return cuts == self.cut_count and not self.is_removed and not self._is_newest_checked
 
         start = yield from self.start_for(claimed[1])
         scan = Scan(start, size_bytes, crc=True)
-        found = yield from index_checks.newest_in(scan, is_wanted, self.note_times)
+        found = yield from index_checks.newest_in(scan, is_wanted, note)
         if found[0] != claimed[0] and start:
             scan = Scan(0, size_bytes, crc=True)
-            found = yield from index_checks.newest_in(scan, is_wanted, self.note_times)
+            found = yield from index_checks.newest_in(scan, is_wanted, note)
         elif start and is_wanted():
             yield from self._note_first_times(start)
         if not is_wanted():
@@ -132,6 +138,7 @@ class CheckedSegment(SegmentFiles):
         is_complete = scan.problem is None and size_bytes == self.size_bytes
         if found[0] > self.max_timestamp_ms or (is_complete and (found[0] != claimed[0] or found[1] < claimed[1])):
             self.max_timestamp_ms, self.max_timestamp_offset = found[0], max(found[1], self.base_offset)
+        self.unconfirmed_end_offset = end_offset if is_complete else None
         self._is_newest_checked = True
 
     def _note_first_times(self, size_bytes: int) -> Steps[None]:

@@ -97,6 +97,7 @@ class SegmentFiles:
         "record_times",
         "size_bytes",
         "stage",
+        "unconfirmed_end_offset",
         "used",
     )
 
@@ -127,6 +128,9 @@ class SegmentFiles:
         self._is_newest_known = True  # If False, the two values above are in the time index.
         self._is_newest_checked = True  # If False, they rely on the time index, which may be damaged.
         self.has_understated_times = False  # If True, records may be newer than these values and the time index say.
+        # Where the batches ended when these values were checked. The log compares it with the next
+        # segment, because a file that was cut between two batches looks intact.
+        self.unconfirmed_end_offset: Offset | None = None
         self.record_times: list[RecordTimes] = []  # What a search has found in such a segment. See timestamps.py.
         self._index: OffsetIndex | None = OffsetIndex(self.base_offset)
         self._time_index: TimeIndex | None = TimeIndex(self.base_offset)

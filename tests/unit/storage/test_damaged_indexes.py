@@ -9,6 +9,7 @@ import pytest
 from storage_helpers import T0, append, batch, config_of, new_log, open_log, run
 
 from raftlog.core.log.transactions import AbortedTransaction
+from raftlog.errors import RecordsDamaged
 from raftlog.protocol.batches import iterate_headers
 from raftlog.storage import lending, segment, segment_checks
 from raftlog.storage.log import Log
@@ -184,3 +185,16 @@ def test_retention_reads_no_segment_that_was_not_checked_before(monkeypatch: pyt
     for count in (1, 2):
         run(log.segments.check_expired(T0))
         assert log.delete_old_segments(T0, 3) == count
+
+
+@pytest.mark.parametrize("time_index", ["intact", "zeros", "cut"])
+@pytest.mark.parametrize("kept_count", [1, COUNT // 2, COUNT - 1])
+def test_a_segment_that_was_cut_between_batches_has_no_known_age(time_index, kept_count) -> None:
+    log = damaged(".log", lambda content: content[: kept_count * SIZE])
+    files = log._directory.files
+    files.replace(f"{FIRST}.timeindex", TIMES[time_index](files.read(f"{FIRST}.timeindex")))
+
+    with pytest.raises(RecordsDamaged):
+        run(offset_for_timestamp(log, T0 + COUNT - 1))
+    with pytest.raises(RecordsDamaged):
+        run(log.segments.check_expired(T0 + 1000 + COUNT - 1, log.check_newest))
