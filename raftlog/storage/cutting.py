@@ -225,7 +225,7 @@ class LogCuts(LogChecks):
         deletes = config.deletes and is_local
         count, is_old = 0, deletes and config.retention_ms >= 0
         for segment, end_offset in segments.with_ends(self.log_end_offset):
-            if end_offset > high_watermark or segment.size_bytes == 0:
+            if end_offset > high_watermark or segments.is_empty_active(segment):
                 break
             is_old = is_old and segment.is_older_than(now_ms - config.retention_ms)  # `check_expired` has ended at the first young one.
             is_surplus = deletes and surplus_bytes >= segment.size_bytes and config.retention_bytes >= 0

@@ -468,6 +468,7 @@ class Loader:
         problem = self.segments[place].end_problem(end_offset=end_offset, next_offset=next_offset)
         if problem is not None:
             self._suspect(place, end_offset, problem)
+            self.segments[place].has_understated_times = True  # The lost batches may be newer.
 
     def _suspect(self, place: int, offset: Offset, problem: str) -> None:
         """Leave a segment from `offset` on to the repair, which also reads its producers again."""
@@ -556,7 +557,7 @@ class Loader:
         is_last = place == len(self.segments) - 1
         is_followed = not is_last and self.segments[place + 1].base_offset == layout.end_offset
         is_shorter = segment.size_bytes < layout.size_bytes and end_offset < layout.end_offset
-        if not (is_followed and is_shorter and layout.end_offset <= self.recovery_point):
+        if not (is_followed and is_shorter and layout.end_offset <= self._valid_gaps_end):
             segment.layout = None
 
     async def _before_cut(self, place: int, end_offset: Offset) -> None:

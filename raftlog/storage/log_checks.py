@@ -15,6 +15,7 @@ from raftlog.errors import (
     ApiError,
     CorruptMessage,
     KafkaStorageError,
+    RecordsDamaged,
     StorageError,
     UnsupportedForMessageFormat,
 )
@@ -163,7 +164,7 @@ class LogChecks(LogState):
     # --- whole segments ---
 
     async def check_newest(self, segment: Segment) -> None:
-        """As `Segment.check_newest`. Raises RecordsDamaged unless all its batches are there."""
+        """As `Segment.check_newest`. Raises RecordsDamaged if the segment can't be read."""
         try:
             await segment.check_newest()
         except StorageError as error:
@@ -172,7 +173,10 @@ class LogChecks(LogState):
         if end_offset is None or segment.is_removed or segment is self.segments.active:
             return
         if segment.end_problem(end_offset=end_offset, next_offset=self.offsets_of(segment).stop):
-            await self.require_intact(segment)  # The missing batches may have been the newest.
+            try:
+                await self.require_intact(segment)
+            except RecordsDamaged:
+                segment.has_understated_times = True  # The lost batches may be newer.
         segment.unconfirmed_end_offset = None
 
     async def require_intact(self, segment: Segment) -> None:

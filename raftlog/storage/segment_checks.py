@@ -13,6 +13,7 @@ from raftlog.errors import CorruptMessage, StorageError
 from raftlog.ids import Offset
 from raftlog.protocol.batches import HEADER_BYTES, BatchHeader, iterate_headers, parse_header
 from raftlog.storage import index_checks
+from raftlog.storage.damage.old_formats import file_has_old_format
 from raftlog.storage.flush_marks import FlushMark
 from raftlog.storage.indexes import (
     ABORTED_ENTRY_BYTES,
@@ -133,7 +134,7 @@ class CheckedSegment(SegmentFiles):
             return
         if found[0] != claimed[0] and scan.problem is None:
             self._report_damage(TIME_INDEX_SUFFIX)
-        if scan.problem is not None:
+        if scan.problem is not None and not file_has_old_format(self.file):
             self.has_understated_times = True  # The batches behind the damage may be newer.
         is_complete = scan.problem is None and size_bytes == self.size_bytes
         if found[0] > self.max_timestamp_ms or (is_complete and (found[0] != claimed[0] or found[1] < claimed[1])):

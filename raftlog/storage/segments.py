@@ -270,10 +270,16 @@ class LogSegments:
             return
         time_ms = now_ms - self.config.retention_ms
         for segment in self._segments.copy():
-            if not segment.is_removed and segment.size_bytes and segment.newest_ms() < time_ms:
-                await check(segment)
-            if not segment.is_removed and (segment.size_bytes == 0 or segment.newest_ms() >= time_ms):
+            if self.is_empty_active(segment):
                 return
+            if not segment.is_removed and segment.newest_ms() < time_ms:
+                await check(segment)
+            if not segment.is_removed and segment.newest_ms() >= time_ms:
+                return
+
+    def is_empty_active(self, segment: Segment) -> bool:
+        """Retention ends at such a segment. It passes the empty ones that Kafka's cleaner leaves."""
+        return segment is self.active and segment.size_bytes == 0
 
     def delete_oldest(self, count: int) -> None:
         """Delete `count` segments. Their files go after `file.delete.delay.ms` if `on_deleted` is set, else at once.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import struct
+import zlib
 from collections.abc import Callable
 
 import pytest
@@ -196,5 +197,53 @@ def test_a_segment_that_was_cut_between_batches_has_no_known_age(time_index, kep
 
     with pytest.raises(RecordsDamaged):
         run(offset_for_timestamp(log, T0 + COUNT - 1))
+    files.set_modified_ms(f"{FIRST}.log", T0 + COUNT - 1)
+    assert expire(log, T0 + 1000 + COUNT - 1) == 0
+    assert expire(log, T0 + 1000 + COUNT) == 1
+
+
+def expire(log: Log, now_ms: int) -> int:
+    run(log.segments.check_expired(now_ms, log.check_newest))
+    return log.delete_old_segments(now_ms, COUNT)
+
+
+def cut_after_crash(**options) -> Log:
+    """Return a log whose first segment has lost its second half."""
+    files = MemoryFiles()
+    config = {"retention_ms": 1000, "cleanup_policy": options.pop("cleanup_policy")}
+    log = new_log(files, **config)
+    for offset in range(COUNT + 1):
+        if offset == COUNT:
+            log.roll()
+        append(log, batch(b"x" * 100, timestamp_ms=T0 + offset))
+    run(log.flush())
+    log.abandon()
+    files.replace(f"{FIRST}.log", files.read(f"{FIRST}.log")[: COUNT // 2 * SIZE])
+    return open_log(files, config=config_of(**config), high_watermark=COUNT, **options)
+
+
+def test_a_segment_that_a_recovery_finds_cut_has_no_known_age() -> None:
+    log = cut_after_crash(cleanup_policy=("delete",), recovery_point=COUNT)
+    log._directory.files.set_modified_ms(f"{FIRST}.log", T0 + COUNT - 1)
+    assert expire(log, T0 + 1000 + COUNT - 1) == 0
     with pytest.raises(RecordsDamaged):
-        run(log.segments.check_expired(T0 + 1000 + COUNT - 1, log.check_newest))
+        run(offset_for_timestamp(log, T0 + COUNT - 1))
+
+
+def test_a_cut_below_the_cleaned_offset_does_not_pass_for_compaction() -> None:
+    log = cut_after_crash(cleanup_policy=("compact",), recovery_point=3, cleaned_offset=COUNT)
+    assert run(log.inspect(log.segments.holding(0))).problem is not None
+
+
+def test_a_segment_in_an_old_format_does_not_stop_a_search_for_later_records() -> None:
+    body = struct.pack(">bbqii", 1, 0, T0, -1, 100) + b"x" * 100
+    message = struct.pack(">qiI", COUNT - 1, 4 + len(body), zlib.crc32(body)) + body
+    log = damaged(".log", lambda _: message)
+    assert run(offset_for_timestamp(log, T0 + COUNT)).offset == COUNT
+
+
+def test_retention_passes_a_closed_segment_without_batches() -> None:
+    log = damaged(".log", lambda _: b"")
+    log._directory.files.set_modified_ms(f"{FIRST}.log", T0 + COUNT - 1)
+    assert expire(log, T0 + 1000 + COUNT - 1) == 0
+    assert expire(log, T0 + 1000 + COUNT) == 1
