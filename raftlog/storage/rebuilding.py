@@ -44,7 +44,8 @@ class LogRebuilds(LogReads):
             yield RebuiltFile(self._directory.file(checkpoints.LEADER_EPOCHS), "it did not match the batches")
         if segment.is_removed:
             return
-        if segment.has_stale_index_files:  # An idle log may not be flushed for a long time.
+        # An idle log may not be flushed for a long time.
+        if segment.has_stale_index_files or segment.has_damaged_checksums:
             segment.write_indexes()
         for suffix in (ABORTED_INDEX_SUFFIX, CHECKSUMS_SUFFIX):
             if not segment.is_stored_as_known(suffix):

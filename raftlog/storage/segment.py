@@ -128,6 +128,11 @@ class Segment(CheckedSegment):
         self._written_checksums = checksums
         self._unsynced.append(CHECKSUMS_SUFFIX)
 
+    @property
+    def has_damaged_checksums(self) -> bool:
+        """True if their file is known to be damaged, and has not been replaced yet."""
+        return self._written_checksums is None
+
     def is_stored_as_known(self, suffix: str) -> bool:
         """True unless the `.txnindex` or the file of the checksums differs from what was written to it. May block."""
         try:

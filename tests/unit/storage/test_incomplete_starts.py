@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from raftlog.core.log.transactions import AbortedTransaction
 from raftlog.storage.handles import OpenFiles, PartitionDirectory
 from raftlog.storage.log import Log
 from raftlog.storage.segment_counts import lacks_segments, mark_of, may_end_before
@@ -85,5 +86,29 @@ def test_a_segment_whose_end_is_unreadable_may_end_early() -> None:
         assert not may_end_before(segment, 3)
         files._names[segment.path()].unreadable = range(segment.size_bytes - 1, segment.size_bytes)
         assert may_end_before(segment, 3)
+
+    run(main())
+
+
+def test_a_scrub_replaces_damaged_checksums_beside_an_unflushed_abort() -> None:
+    async def main() -> None:
+        files = MemoryFiles()
+        await (await filled(files, 0)).close()
+        path = "/data/flights-3/00000000000000000000.raftlog-checksums"
+        files.replace(path, bytes(8))
+        log = await Log.open(
+            PartitionDirectory(OpenFiles(files), "/data/flights-3"),
+            topic_partition=NAME,
+            config=config_of(),
+            clock=ManualClock(),
+            recovery_point=1,
+            clean_shutdown=True,
+        )
+        segment = log.segments.active
+        found = await log.inspect(segment)
+        log.segments.add_aborted(AbortedTransaction(7, 0, 1, 2))
+
+        assert not [file async for file in log.rebuild_segment_files(segment, found)]
+        segment.load_checksums()  # It raises ValueError for a damaged file.
 
     run(main())
