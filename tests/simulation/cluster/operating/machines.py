@@ -87,8 +87,17 @@ class Machines(FragileCluster):
         topics = [topic for name, topic in sorted((image or self.newest).topics.items()) if not name.startswith("__")]
         return {Place(topic.name, number, topic.topic_id): state for topic in topics for number, state in sorted(topic.partitions.items())}
 
-    def may_commit_alone(self, place: Place) -> bool:
-        return self.newest.topic_configs(place.topic).get(MIN_ISR_CONFIG) == "1"
+    def is_committed_on_lost_disks(self, place: Place, value: bytes) -> bool:
+        """True if machines that were given up are enough to acknowledge this record."""
+        min_isr = int(self.newest.topic_configs(place.topic).get(MIN_ISR_CONFIG, "2"))
+        if min_isr == 1:
+            return True
+        holders = {machine for machine in self.disks if self._holds(machine, place, value)}
+        return len(holders) >= min_isr and holders <= self.given_up
+
+    def _holds(self, machine: int, place: Place, value: bytes) -> bool:
+        disks = (content_of(self.disks[machine].copy(mount).files) for mount in MOUNTS)
+        return any(value in disk.logs.get((place.topic, place.partition), ()) for disk in disks)
 
     def leaders(self) -> list[int]:
         found = [one.leader for _, topic in sorted(self.newest.topics.items()) for _, one in sorted(topic.partitions.items()) if one.leader > 0]

@@ -58,8 +58,10 @@ class Writer(Visitor):
             if result.error_code == ErrorCode.none:
                 self.cluster.note(f"ack {place} at {result.base_offset} to {result.base_offset + len(values) - 1} by machine {machine}")
                 losses.acknowledged.update((value, result.base_offset + index) for index, value in enumerate(values))
-                if machine in self.cluster.given_up and self.cluster.may_commit_alone(place):
-                    losses.destroyed.update(values)  # It could not know yet that it was replaced, and had to ask nobody.
+                is_replaced = machine in self.cluster.given_up
+                if is_replaced and self.cluster.is_committed_on_lost_disks(place, values[0]):
+                    # No process of its ISR could know yet that it was replaced.
+                    losses.destroyed.update(values)
                 return True
         self.forget_leader(place.topic, place.partition)
         return False
