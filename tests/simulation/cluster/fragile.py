@@ -234,7 +234,9 @@ class FragileCluster(SimulatedCluster):
                 await node.kill()
 
     def _crash(self, node_id: int, *, lost: Callable[[str], bool] | None) -> Node | None:
-        self.disk_faults.pop(node_id, None)
+        disk = self.disk_faults.pop(node_id, None)
+        if isinstance(disk, DiskFault):
+            disk.ended = True  # Nobody must wait for the next process to stop.
         node = self._cut_off(node_id, silently=lost is of_all)
         if lost is not None:
             self.disks[node_id].crash(random.Random(f"crash {self.seed} {self._owner(node_id)}"), lost=lost)
