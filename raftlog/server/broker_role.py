@@ -78,7 +78,7 @@ from raftlog.server.apis.transactions import ProducerIdHandlers, TransactionHand
 from raftlog.server.apis.users import UserHandlers
 from raftlog.server.authorization.access import Access
 from raftlog.server.clock.comparison import ClockComparison
-from raftlog.server.closing import Closing
+from raftlog.server.closing import Closing, close_or_abandon
 from raftlog.server.dispatch.api import NO_VERSION, Listeners
 from raftlog.server.dispatch.forwarding import Forwarding
 from raftlog.server.dispatch.quotas import QuotaMeter
@@ -437,8 +437,8 @@ class BrokerRole:
             ("connections to share coordinators", self.share_states.close),
             ("transaction markers", self._marker_requests.close),
             ("questions about transactions", self._verifications.close),
-            ("repairs", self.repairs.close),
-            ("replicas", self.replicas.close),
+            ("repairs", partial(close_or_abandon, self.repairs)),
+            ("replicas", partial(close_or_abandon, self.replicas)),
         ]
         if self.lifecycle is not None:
             steps.append(("heartbeats", self.lifecycle.close))

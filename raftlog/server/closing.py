@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 STEP_TIMEOUT_MS_MIN: Final = 100  # For each remaining step after the common time is over.
 
@@ -38,6 +38,27 @@ class Closing:
             elif not task.cancelled() and (error := task.exception()) is not None:
                 logger.log(self._level, "stopping: %s failed: %s: %s", name, type(error).__name__, error)
                 logger.debug("traceback", exc_info=error)
+
+
+class Abandonable(Protocol):
+    """A part of a node whose tasks write to the logs."""
+
+    async def close(self) -> None: ...
+
+    def abandon(self) -> None: ...
+
+
+async def close_or_abandon(part: Abandonable) -> None:
+    """Close a part. If that fails or is cancelled halfway, cancel its remaining tasks.
+
+    The logs are closed next. A task that still wrote to them would change files that count as
+    cleanly closed, and that the next process may be using.
+    """
+    try:
+        await part.close()
+    except BaseException:
+        part.abandon()
+        raise
 
 
 async def _awaited(step: Callable[[], Awaitable[object]]) -> None:

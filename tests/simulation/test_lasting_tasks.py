@@ -12,6 +12,8 @@ import pytest
 
 import raftlog
 from raftlog.background import lasting
+from raftlog.broker.repair.scrubber import Scrubber
+from raftlog.broker.replication.replicas import ReplicaManager
 from raftlog.testing.simulation import virtual_time
 from tests.simulation.cluster.clients import Admin
 from tests.simulation.cluster.fragile import FragileCluster
@@ -65,5 +67,25 @@ def test_every_task_goes_on_after_an_unexpected_error() -> None:
         await admin.create_topic("after", partitions=8, replicas=3, configs={})
         await cluster.wait_until_whole()
         assert not cluster.failures
+
+    virtual_time.run(main())
+
+
+@pytest.mark.parametrize("part", [ReplicaManager, Scrubber], ids=["replicas", "repairs"])
+def test_nothing_uses_the_logs_after_a_stop_that_took_too_long(part, monkeypatch) -> None:
+    async def hang(_) -> None:
+        await asyncio.Event().wait()
+
+    async def main() -> None:
+        cluster = FragileCluster(nodes=1, voters=1, seed=1)
+        cluster.start(1)
+        await cluster.wait_until_ready()
+        node = cluster.nodes[1]
+        assert "lasting: the log cleaner" in map(kind_of, tasks_of_nodes())
+
+        monkeypatch.setattr(part, "close" if part is Scrubber else "wait_until_created", hang)
+        await node.stop()
+        await asyncio.sleep(1)
+        assert list(map(kind_of, tasks_of_nodes())) == []
 
     virtual_time.run(main())
