@@ -63,6 +63,8 @@ async def salvage(reader: SegmentReader, expected: ExpectedSegment, *, ends_earl
     rival: _Candidate | None = None  # It was left out because it overlaps the next batch.
     async for candidate, following in _with_following(_candidates(reader, expected, position)):
         is_after_damage |= candidate.follows_damage
+        if candidate.follows_damage and _has_zeroed_offset(candidate, following, expected):
+            continue
         batch = _at_true_offset(candidate, following, next_offset, expected)
         if batch is not None and rival is not None:
             # Either of the two may have the wrong offset. Only the batch after them can vouch.
@@ -99,6 +101,19 @@ def _is_inside(header: BatchHeader, next_offset: Offset, expected: ExpectedSegme
 
 def _start_of(following: _Candidate | None, expected: ExpectedSegment) -> Offset:
     return expected.end_offset if following is None else following.batch.header.base_offset
+
+
+def _has_zeroed_offset(candidate: _Candidate, following: _Candidate | None, expected: ExpectedSegment) -> bool:
+    """True if the batch has only the last bytes of the offset that the following one implies.
+
+    A block of zeros that ends inside a base offset leaves the CRC intact, and moves the batch
+    back. The gap behind it would then pass for compaction.
+    """
+    header = candidate.batch.header
+    implied_offset = _start_of(following, expected) - header.last_offset_delta - 1
+    kept_bytes = (header.base_offset.bit_length() + 7) // 8
+    remainder: int = implied_offset % 256**kept_bytes
+    return header.base_offset == remainder != implied_offset
 
 
 def _at_true_offset(candidate: _Candidate, following: _Candidate | None, next_offset: Offset, expected: ExpectedSegment) -> Salvaged | None:
