@@ -133,7 +133,8 @@ class Mender:
 
     async def _copy_intact(self, segment: Segment, expected: ExpectedSegment, writer: SegmentWriter, torn_offset: Offset) -> None:
         with closing(SegmentReader.open(self.directory.files, segment.path())) as reader:
-            async for piece in salvage(reader, expected, ends_early=False):
+            is_dense = segment.layout is None
+            async for piece in salvage(reader, expected, ends_early=False, is_dense=is_dense):
                 if isinstance(piece, Salvaged):
                     writer.append(piece.header, piece.content)
                 elif piece.start < torn_offset:

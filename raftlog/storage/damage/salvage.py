@@ -49,13 +49,22 @@ class _Candidate(NamedTuple):
 
     batch: Salvaged
     follows_damage: bool
+    ends_file: bool
 
 
-async def salvage(reader: SegmentReader, expected: ExpectedSegment, *, ends_early: bool, position: int = 0) -> AsyncIterator[Salvaged | range]:
+async def salvage(
+    reader: SegmentReader,
+    expected: ExpectedSegment,
+    *,
+    ends_early: bool,
+    position: int = 0,
+    is_dense: bool = False,
+) -> AsyncIterator[Salvaged | range]:
     """Yield the intact batches and the missing offsets of a segment from byte `position` on, in order.
 
     A gap counts as missing only if damaged bytes lie in it. Other gaps come from compaction.
     With `ends_early`, the offsets after the last intact batch are not yielded.
+    With `is_dense`, the segment had no gaps, so a batch beside damage must be anchored.
     """
     next_offset = expected.base_offset
     is_after_damage = False
@@ -66,6 +75,17 @@ async def salvage(reader: SegmentReader, expected: ExpectedSegment, *, ends_earl
         if candidate.follows_damage and _has_zeroed_offset(candidate, following, expected):
             continue
         batch = _at_true_offset(candidate, following, next_offset, expected)
+        if is_dense and batch is not None:
+            is_anchored = _is_anchored(
+                candidate._replace(batch=batch),
+                following,
+                expected,
+                next_offset=next_offset,
+                is_after_damage=is_after_damage,
+            )
+            if not is_anchored:
+                is_after_damage = True
+                continue
         if batch is not None and rival is not None:
             # Either of the two may have the wrong offset. Only the batch after them can vouch.
             is_vouched_for = batch.header.end_offset == _start_of(following, expected)
@@ -112,8 +132,36 @@ def _has_zeroed_offset(candidate: _Candidate, following: _Candidate | None, expe
     header = candidate.batch.header
     implied_offset = _start_of(following, expected) - header.last_offset_delta - 1
     kept_bytes = (header.base_offset.bit_length() + 7) // 8
+    if header.base_offset == 0:
+        return implied_offset != 0
     remainder: int = implied_offset % 256**kept_bytes
-    return header.base_offset == remainder != implied_offset
+    return header.base_offset == remainder < implied_offset
+
+
+def _is_anchored(
+    candidate: _Candidate,
+    following: _Candidate | None,
+    expected: ExpectedSegment,
+    *,
+    next_offset: Offset,
+    is_after_damage: bool,
+) -> bool:
+    """True if the neighbours of a batch confirm its offset, in a segment that had no gaps.
+
+    A neighbour confirms it if the two join, with no damaged bytes between them. Between damaged
+    bytes on both sides, a batch only has to leave room for them.
+    """
+    if following is None and not expected.is_end_known:
+        return True
+    header = candidate.batch.header
+    is_before_damage = not candidate.ends_file if following is None else following.follows_damage
+    if not candidate.follows_damage and not is_before_damage:
+        return True  # A start can't always know that Apache Kafka has compacted the segment.
+    joins_previous = header.base_offset == next_offset
+    joins_following = header.end_offset == _start_of(following, expected)
+    if is_after_damage and is_before_damage:
+        return not joins_previous and not joins_following
+    return (joins_previous and not is_after_damage) or (joins_following and not is_before_damage)
 
 
 def _at_true_offset(candidate: _Candidate, following: _Candidate | None, next_offset: Offset, expected: ExpectedSegment) -> Salvaged | None:
@@ -180,8 +228,8 @@ async def _candidates(reader: SegmentReader, expected: ExpectedSegment, position
                 position = next_position
                 follows_damage = True
                 continue
-        yield _Candidate(batch, follows_damage)
         position += len(batch.content)
+        yield _Candidate(batch, follows_damage, ends_file=position == end)
         follows_damage = False
         slice_count += 1
         if slice_count == BATCHES_PER_SLICE or position - slice_position >= BYTES_PER_SLICE:
