@@ -143,9 +143,12 @@ class SharePartitionLeader:
         return not (is_waited_for or self._decided or self._must_store) and (self.records is None or self.records.is_quiet)
 
     def retire(self, error: ApiError) -> None:
-        """Stop. Waiting fetches get an error."""
+        """Stop. Waiting fetches get an error, and so do acknowledgements that wait for a write."""
         if self.error is None:
             self.error = error
+        for _, future in self._decided:
+            _answer(future, self.error)
+        self._decided.clear()
         for timer in (self._timer, self._retry):
             if timer is not None:
                 timer.cancel()
@@ -163,14 +166,15 @@ class SharePartitionLeader:
 
     async def close(self) -> None:
         """Store what members have acknowledged, if that is possible soon, and stop."""
-        with suppress(TimeoutError):
-            async with asyncio.timeout(CLOSE_MS_MAX / 1000):
-                await self._writing.settled()
-        self.retire(NotLeaderOrFollower("this broker is stopping"))
+        try:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(CLOSE_MS_MAX / 1000):
+                    await self._writing.settled()
+        finally:  # A stop that is out of time cancels this.
+            self.retire(NotLeaderOrFollower("this broker is stopping"))
+            self._writing.abandon()
         await self._writing.close()
         await self._background.wait()
-        for _, future in self._decided:
-            _answer(future, self.error)
 
     async def _load(self) -> None:
         """Read the stored state. If no coordinator answers, try again as long as this broker leads the partition."""
@@ -386,9 +390,6 @@ class SharePartitionLeader:
                 self.retire(error)
             if not self._decided and (error is not None or not self._must_store):
                 return
-        for _, future in self._decided:
-            _answer(future, self.error)
-        self._decided.clear()
 
     async def _write_once(self, ranges: Sequence[Range]) -> ApiError | None:
         assert self.records is not None

@@ -332,3 +332,25 @@ def test_new_records_at_the_offsets_of_lost_ones_are_delivered(
         assert world.states.state.start_offset <= "abcde".index(delivered[0]), "the next leader begins there, too"
 
     with_world(tmp_path, test)
+
+
+def test_a_stop_that_is_cancelled_answers_all_acknowledgements(tmp_path: pathlib.Path) -> None:
+    async def test(world: World) -> None:
+        world.produce(*"ab")
+        member = world.member("m")
+        await member.fetch()
+        (partition,) = world.groups.partitions()
+        world.states.gate.clear()
+        being_written = asyncio.create_task(member.acknowledge(0, 1))
+        await until(lambda: partition._writing._task is not None and not partition._decided)
+        queued = asyncio.create_task(member.acknowledge(1, 2))
+        await until(lambda: partition._decided)
+
+        closing = asyncio.create_task(partition.close())
+        await asyncio.sleep(0)
+        closing.cancel()
+        await until(lambda: being_written.done() and queued.done())
+        assert isinstance(being_written.result(), CoordinatorNotAvailable)
+        assert isinstance(queued.result(), NotLeaderOrFollower)
+
+    with_world(tmp_path, test)
