@@ -245,19 +245,35 @@ def changes_without(
             return None
         if directories is not None and partition.directories[partition.replicas.index(node_id)] not in directories:
             return None
+        isr_min = isr_min_of(image, settings, topic.name)
+        unsafe = node_id if is_unsafe else None
+        witnessed: Sequence[NodeId] = ()
+        is_leader = partition.leader == node_id
+        if witness is not None and is_leader and not _may_commit(partition, isr_min, unsafe):
+            witnessed = witness(topic, partition_id)
         return change_partition(
             partition,
             topic_id=topic.topic_id,
             partition_id=partition_id,
             acceptable=partial(_may_lead_without, image, partition, node_id),
-            isr_min=isr_min_of(image, settings, topic.name),
+            isr_min=isr_min,
             brokers=image.brokers,
             isr=without(partition.isr, (node_id,)),
-            unsafe=node_id if is_unsafe else None,
-            witnessed=witness(topic, partition_id) if witness is not None and partition.leader == node_id else (),
+            unsafe=unsafe,
+            witnessed=witnessed,
         )
 
     return _changes_on(image, node_id, change)
+
+
+def _may_commit(partition: Partition, isr_min: int | None, restarted: NodeId | None) -> bool:
+    """True if the replicas that may still be running are enough to commit without the others.
+
+    A silent broker may only be cut off from the controller, and still learn that its ISR has
+    shrunk. Then the replicas that left the ISR earlier prove nothing.
+    """
+    running = {*partition.isr, *partition.elr} - {restarted}
+    return len(running) >= min(isr_min or 1, len(partition.replicas))
 
 
 def changes_of_resignation(image: MetadataImage, settings: Settings, node_id: NodeId) -> Changing:
