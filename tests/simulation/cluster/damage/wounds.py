@@ -244,8 +244,19 @@ class Wounds:
         if inode is None or not inode.content:
             return
         harm = harms.of_file(len(inode.content), chance)
-        if self._is_possible(node_id, path, harm):
+        if self._is_possible(node_id, path, harm) and not self._hides_aborts(node_id, path, harm):
             self.harm(node_id, name, path, harm)
+
+    def _hides_aborts(self, node_id: int, path: str, harm: Harm) -> bool:
+        """True if a `.txnindex` would be damaged while the file with its checksum is missing.
+
+        Such a segment looks like one of Apache Kafka. Only a scrub can notice the damage.
+        """
+        stem, _, suffix = path.rpartition(".")
+        if suffix == "txnindex":
+            return not self._cluster.disks[node_id].exists(f"{stem}.raftlog-checksums")
+        loses_checksum = suffix == "raftlog-checksums" and harm.kind == harms.MISSING
+        return loses_checksum and self.is_file_damaged(f"{stem}.txnindex")
 
     def _lacks_proofs(self, node_id: int, name: TopicPartition) -> bool:
         proofs = (wound for wound in self.all if wound.name is None or (wound.name == name and wound.path.endswith(PROOFS)))
