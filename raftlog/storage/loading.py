@@ -131,6 +131,7 @@ class Loader:
             raise
 
     async def _load_segments(self, names: set[str]) -> Loaded:
+        closed_offset = self.recovery_point if self.clean_shutdown else None
         end_offset, first = await self._trusted(names)
         await self._mend_flushed(first)
         marked = None if self.clean_shutdown or first == len(self.segments) else self._resume(self.segments[first], names)
@@ -145,7 +146,7 @@ class Loader:
             self.snapshots.truncate(max(trusted_offset, self.recovery_point))
         elif self.segments[-1].size_bytes >= flush_marks.AT_START_BYTES_MIN:
             self._mark(self.segments[-1], names)
-        loaded = self._finish(end_offset)
+        loaded = self._finish(end_offset, closed_offset=closed_offset)
         if not self.clean_shutdown and not self.is_synced_later:
             await sync_recovered(self.segments[-1], self.directory)
         return loaded
@@ -652,8 +653,9 @@ class Loader:
         del self.segments[place:]
         logger.warning("%s: cut %d bytes at offset %s: %s", self.directory, self.cut_bytes, offset, problem)
 
-    def _finish(self, end_offset: Offset) -> Loaded:
-        if self.clean_shutdown and self.log_start_offset > end_offset == self.recovery_point:
+    def _finish(self, end_offset: Offset, *, closed_offset: Offset | None) -> Loaded:
+        """`closed_offset` is where the log ended at a clean stop, or None after a crash."""
+        if self.log_start_offset > end_offset == closed_offset:
             # The log ends where it was closed. So the start is wrong, perhaps that of a former topic.
             logger.warning("%s: the stored start offset %d is above the log's end, and is ignored", self.directory, self.log_start_offset)
             self.log_start_offset = self.segments[0].base_offset

@@ -474,3 +474,16 @@ def test_the_time_index_tells_whether_the_only_batch_has_a_false_offset(is_flipp
     log = open_log(files, recovery_point=20, clean_shutdown=True)
     found = run(log.inspect(log.segments.holding(0)))
     assert found.is_layout_wrong == is_flipped
+
+
+def test_a_log_that_was_cut_below_its_start_keeps_that_start() -> None:
+    files = MemoryFiles()
+    log = new_log(files, index_interval_bytes=0)
+    for offset in range(6):
+        append(log, idempotent(offset))
+    log.advance_log_start(2)
+    run(log.close())
+    files.replace(f"{DIRECTORY}/{0:020}.log", b"")
+
+    log = open_log(files, recovery_point=6, log_start_offset=2, clean_shutdown=True)
+    assert log.log_start_offset == 2
