@@ -257,6 +257,8 @@ class Segment(CheckedSegment):
         """
         aborted = AbortedIndex.parse(self._read_small(ABORTED_INDEX_SUFFIX))
         written = self._written_checksums
+        if written is None and len(aborted):
+            raise ValueError("the file with its checksum is damaged")
         if written is not None and written is not NO_CHECKSUMS and written.aborted_crc != aborted.checksum():
             raise ValueError("it differs from its checksum")
         self.aborted = aborted

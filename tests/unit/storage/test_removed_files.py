@@ -30,3 +30,17 @@ def test_the_log_closes_cleanly(name: str) -> None:
     opened = open_log(files, clean_shutdown=True, recovery_point=2)
     assert read_all(opened) == records
     assert opened.topic_id == TOPIC_ID
+
+
+def test_aborted_transactions_are_not_believed_without_their_checksum() -> None:
+    files = MemoryFiles()
+    log = new_log(files)
+    append(log, batch())
+    log.segments.add_aborted(AbortedTransaction(5, 0, 0, 1))  # The batches contradict this.
+    log.roll()
+    append(log, batch())
+    run(log.close())
+    files.replace(f"{log.directory}/{file_name(0, CHECKSUMS_SUFFIX)}", b"{")
+
+    opened = open_log(files, clean_shutdown=True, recovery_point=2)
+    assert opened.segments.aborted_between(0, 2) == []

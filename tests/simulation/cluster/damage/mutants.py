@@ -22,6 +22,7 @@ from raftlog.storage.loading import Loader
 from raftlog.storage.log import Log
 from raftlog.storage.producer_snapshots import ProducerSnapshots
 from raftlog.storage.segment import Segment
+from raftlog.storage.segment_checksums import NO_CHECKSUMS
 from tests.simulation.cluster.damage import scenes
 from tests.simulation.cluster.planting import around, mutant
 
@@ -125,7 +126,7 @@ def standby_gives_up_at_damage() -> Any:
 @mutant("the checksum of an index of aborted transactions is ignored", own_run=scenes.LostAborts.of_seed)
 def aborted_checksum_ignored() -> Any:
     def wrong(right: Any, self: Segment) -> None:
-        self._written_checksums = None
+        self._written_checksums = NO_CHECKSUMS
         right(self)
 
     return around(Segment, "load_aborted", wrong)
