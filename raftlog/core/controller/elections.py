@@ -273,7 +273,7 @@ def _may_commit(partition: Partition, isr_min: int | None, restarted: NodeId | N
     shrunk. Then the replicas that left the ISR earlier prove nothing.
     """
     running = {*partition.isr, *partition.elr} - {restarted}
-    return len(running) >= min(isr_min or 1, len(partition.replicas))
+    return len(running) >= min(isr_min or 1, len(partition.replicas) - len(partition.adding))
 
 
 def changes_of_resignation(image: MetadataImage, settings: Settings, node_id: NodeId) -> Changing:

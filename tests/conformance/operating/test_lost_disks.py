@@ -171,7 +171,7 @@ def test_a_node_continues_with_a_new_disk_in_place_of_all(operator):
 @pytest.mark.long
 def test_a_durable_cluster_comes_back_with_two_of_three_machines(operator):
     cluster = operator.cluster
-    operator.fill("flush.messages=1", "min.insync.replicas=1")
+    operator.fill("flush.messages=1", "min.insync.replicas=2")
     operator.until(lambda: all('"orders-0"' in (operator.disk(node_id) / "raftlog-directory.json").read_text() for node_id in (1, 2)))
     operator.lose_power()
     cluster.start(1, 2)
