@@ -200,7 +200,8 @@ class LogCheck:
         is_corrected = False
         next_offset = expected.base_offset
         with closing(_reader_of(path)) as reader:
-            async for piece in salvage(reader, expected, ends_early=False):
+            pieces = salvage(reader, expected, ends_early=False, is_dense=expected.is_dense)
+            async for piece in pieces:
                 if isinstance(piece, range):
                     lost.append(piece)
                 else:

@@ -271,7 +271,7 @@ class Loader:
 
     @property
     def _mender(self) -> Mender:
-        return Mender(self.directory, self.clock, self.damage)
+        return Mender(self.directory, self.clock, self.damage, cleaned_offset=self.cleaned_offset)
 
     def _segment(self, base_offset: Offset) -> Segment:
         return Segment(self.directory, base_offset, index_interval_bytes=self.index_interval_bytes, now_ms=self.clock.wall_ms())
@@ -469,7 +469,7 @@ class Loader:
         problem = self.segments[place].end_problem(end_offset=end_offset, next_offset=next_offset)
         if problem is not None:
             self._suspect(place, end_offset, problem)
-            self.segments[place].has_understated_times = True  # The lost batches may be newer.
+            self.segments[place].note_lost_end(self.segments[place + 1])
 
     def _suspect(self, place: int, offset: Offset, problem: str) -> None:
         """Leave a segment from `offset` on to the repair, which also reads its producers again."""

@@ -176,7 +176,8 @@ class LogChecks(LogState):
             try:
                 await self.require_intact(segment)
             except RecordsDamaged:
-                segment.has_understated_times = True  # The lost batches may be newer.
+                if not segment.is_removed:
+                    segment.note_lost_end(self.segments.holding(self.offsets_of(segment).stop))
         segment.unconfirmed_end_offset = None
 
     async def require_intact(self, segment: Segment) -> None:

@@ -173,8 +173,8 @@ class SegmentRepairs:
         """Yield this replica's intact batches, and the offsets that need another copy."""
         expected = self._log.expected(segment)
         with closing(SegmentReader.open(self._files, segment.path())) as reader:
-            is_dense = not expected.may_be_compacted and expected.layout is None
-            async for piece in salvage(reader, expected, ends_early=False, is_dense=is_dense):
+            pieces = salvage(reader, expected, ends_early=False, is_dense=expected.is_dense)
+            async for piece in pieces:
                 if isinstance(piece, Salvaged) and is_missing(piece.header):
                     yield range(piece.header.base_offset, piece.header.end_offset)
                 else:

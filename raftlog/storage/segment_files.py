@@ -71,6 +71,7 @@ class SegmentFiles:
         "_is_damage_reported",
         "_is_newest_checked",
         "_is_newest_known",
+        "_lost_end_ms",
         "_may_be_reserved",
         "_recent_ends",
         "_recent_positions",
@@ -127,6 +128,7 @@ class SegmentFiles:
         self.max_timestamp_offset: Offset = self.base_offset
         self._is_newest_known = True  # If False, the two values above are in the time index.
         self._is_newest_checked = True  # If False, they rely on the time index, which may be damaged.
+        self._lost_end_ms = 0  # Lost batches behind the last one were written until then.
         self.has_understated_times = False  # If True, records may be newer than these values and the time index say.
         # Where the batches ended when these values were checked. The log compares it with the next
         # segment, because a file that was cut between two batches looks intact.
@@ -292,7 +294,12 @@ class SegmentFiles:
         timestamp_ms = self.newest()[0]
         if timestamp_ms >= 0 and not self.has_understated_times:
             return timestamp_ms
-        return max(timestamp_ms, self.modified_ms())
+        return max(timestamp_ms, self.modified_ms(), self._lost_end_ms)
+
+    def note_lost_end(self, following: SegmentFiles) -> None:
+        """Whole segments may be lost behind this one. They were written before `following`."""
+        self.has_understated_times = True
+        self._lost_end_ms = following.modified_ms()
 
     def modified_ms(self) -> int:
         """Return when the file was last written. One that somebody has removed counts as new, until the repair replaces it."""

@@ -50,6 +50,11 @@ class ExpectedSegment:
     layout: Layout | None = None
     may_be_compacted: bool = False  # Apache Kafka's cleaner leaves gaps between segments.
 
+    @property
+    def is_dense(self) -> bool:
+        """True if nothing suggests that the segment had gaps."""
+        return not self.may_be_compacted and self.layout is None
+
 
 @dataclass(frozen=True, kw_only=True)
 class SegmentIndexes:

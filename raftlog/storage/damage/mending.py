@@ -41,6 +41,7 @@ class Mender:
     directory: PartitionDirectory
     clock: Clock
     damage: LogDamage
+    cleaned_offset: Offset  # Below it, compaction may have left gaps.
 
     async def problem_of(self, segment: Segment, expected: ExpectedSegment) -> str | None:
         """Return why `mend` would change the segment, or None."""
@@ -133,7 +134,7 @@ class Mender:
 
     async def _copy_intact(self, segment: Segment, expected: ExpectedSegment, writer: SegmentWriter, torn_offset: Offset) -> None:
         with closing(SegmentReader.open(self.directory.files, segment.path())) as reader:
-            is_dense = segment.layout is None
+            is_dense = segment.layout is None and segment.base_offset >= self.cleaned_offset
             async for piece in salvage(reader, expected, ends_early=False, is_dense=is_dense):
                 if isinstance(piece, Salvaged):
                     writer.append(piece.header, piece.content)

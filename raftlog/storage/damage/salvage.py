@@ -131,6 +131,8 @@ def _has_zeroed_offset(candidate: _Candidate, following: _Candidate | None, expe
     """
     header = candidate.batch.header
     implied_offset = _start_of(following, expected) - header.last_offset_delta - 1
+    if _start_of(following, expected) > _end_offset_max(expected):
+        return False  # The following offset is the damaged one.
     kept_bytes = (header.base_offset.bit_length() + 7) // 8
     if header.base_offset == 0:
         return implied_offset != 0
@@ -157,6 +159,8 @@ def _is_anchored(
     is_before_damage = not candidate.ends_file if following is None else following.follows_damage
     if not candidate.follows_damage and not is_before_damage:
         return True  # A start can't always know that Apache Kafka has compacted the segment.
+    if following is not None and not _is_inside(following.batch.header, next_offset, expected):
+        is_before_damage = True  # An impossible offset contradicts nothing.
     joins_previous = header.base_offset == next_offset
     joins_following = header.end_offset == _start_of(following, expected)
     if is_after_damage and is_before_damage:

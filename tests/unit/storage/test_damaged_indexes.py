@@ -195,6 +195,7 @@ def test_a_segment_that_was_cut_between_batches_has_no_known_age(time_index, kep
     files = log._directory.files
     files.replace(f"{FIRST}.timeindex", TIMES[time_index](files.read(f"{FIRST}.timeindex")))
 
+    log.segments.active.set_modified_ms(T0 + COUNT - 1)
     with pytest.raises(RecordsDamaged):
         run(offset_for_timestamp(log, T0 + COUNT - 1))
     files.set_modified_ms(f"{FIRST}.log", T0 + COUNT - 1)
@@ -203,6 +204,7 @@ def test_a_segment_that_was_cut_between_batches_has_no_known_age(time_index, kep
 
 
 def expire(log: Log, now_ms: int) -> int:
+    log.segments.active.set_modified_ms(T0 + COUNT - 1)
     run(log.segments.check_expired(now_ms, log.check_newest))
     return log.delete_old_segments(now_ms, COUNT)
 
@@ -247,3 +249,22 @@ def test_retention_passes_a_closed_segment_without_batches() -> None:
     log._directory.files.set_modified_ms(f"{FIRST}.log", T0 + COUNT - 1)
     assert expire(log, T0 + 1000 + COUNT - 1) == 0
     assert expire(log, T0 + 1000 + COUNT) == 1
+
+
+@pytest.mark.parametrize("clean_shutdown", [True, False])
+def test_an_old_segment_does_not_expire_with_a_lost_young_one(clean_shutdown: bool) -> None:
+    files = MemoryFiles()
+    log = new_log(files, retention_ms=1000)
+    times_ms = (T0, T0 + 900, T0 + 1000)
+    for time_ms in times_ms:
+        log.roll()
+        append(log, batch(timestamp_ms=time_ms))
+    run(log.close())
+    for each, time_ms in zip(log.segments.from_offset(0), times_ms, strict=True):
+        each.set_modified_ms(time_ms)
+    files.remove(log.segments.holding(1).path())
+
+    config = config_of(retention_ms=1000)
+    log = open_log(files, config=config, recovery_point=3, clean_shutdown=clean_shutdown)
+    run(log.segments.check_expired(T0 + 1100, log.check_newest))
+    assert log.delete_old_segments(T0 + 1100, 3) == 0

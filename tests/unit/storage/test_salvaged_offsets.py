@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import pytest
-from storage_helpers import append, batch, new_log, run
+from storage_helpers import append, batch, new_log, open_log, run
 
 from raftlog.core.log.epochs import EpochCache
+from raftlog.protocol.batches import iterate_headers
 from raftlog.storage.damage.inspection import ExpectedSegment
 from raftlog.storage.damage.salvage import salvage
 from raftlog.storage.damage.segment_reader import SegmentReader
 from raftlog.testing.simulation.memory_files import MemoryFiles
 
 RECORD_COUNTS = (17, 1, 290, 1, 3)
+SIZE = len(batch(b"x"))
 
 
 class Damaged:
@@ -78,3 +80,36 @@ def test_a_compacted_segment_that_counts_as_dense_keeps_the_batches_away_from_da
         return [each.header.base_offset async for each in pieces if not isinstance(each, range)]
 
     assert run(kept_offsets()) == [0, 10, 50, 60, 70]
+
+
+def kept_by_a_start(offsets: range, flipped_bytes: list[int], *, cleaned_offset: int) -> list[int]:
+    """Return the offsets that keep their records, if a closed segment had these and is mended."""
+    files = MemoryFiles()
+    log = new_log(files)
+    for _ in range(offsets[-1] + 1):
+        append(log, batch(b"x"))
+    log.roll()
+    append(log, batch(b"x"))
+    run(log.close())
+    segment = log.segments.holding(0)
+    whole = files.read(segment.path())
+    content = bytearray(b"".join(whole[each * SIZE : (each + 1) * SIZE] for each in offsets))
+    for position in flipped_bytes:
+        content[position] ^= 1
+    files.replace(segment.path(), bytes(content))
+    files.remove(segment.path(".index"))
+
+    end_offset = log.log_end_offset
+    open_log(files, recovery_point=end_offset, clean_shutdown=True, cleaned_offset=cleaned_offset)
+    headers = iterate_headers(files.read(segment.path()))
+    return [header.base_offset for _, header in headers if header.record_count]
+
+
+def test_a_start_keeps_the_neighbours_of_damage_below_the_cleaned_offset() -> None:
+    kept = kept_by_a_start(range(0, 50, 10), [2 * SIZE + 62], cleaned_offset=41)
+    assert kept == [0, 10, 30, 40]
+
+
+def test_an_impossible_offset_costs_its_neighbour_nothing() -> None:
+    kept = kept_by_a_start(range(6), [2 * SIZE + 62, 4 * SIZE + 5], cleaned_offset=0)
+    assert kept == [0, 1, 3, 4, 5]
