@@ -22,7 +22,6 @@ from raftlog.storage import checked_json, checkpoints
 from raftlog.storage.damage.inspection import MISSING_REASON, ExpectedSegment, Inspection, Pace, SegmentIndexes, inspect
 from raftlog.storage.damage.ranges import DAMAGE_FILE, DamagedRange, StoredDamage
 from raftlog.storage.damage.salvage import salvage
-from raftlog.storage.damage.segment_reader import SegmentReader
 from raftlog.storage.files import OsFile
 from raftlog.storage.indexes import AbortedIndex, OffsetIndex, TimeIndex
 from raftlog.storage.producer_snapshots import SNAPSHOT_SUFFIX
@@ -35,6 +34,7 @@ from raftlog.storage.segment_files import (
     SWAP,
     TIME_INDEX_SUFFIX,
 )
+from raftlog.storage.segment_reader import SegmentReader
 from raftlog.system.files import native_path, open_file
 
 DIRECTORY_CHECKPOINTS: Final = (

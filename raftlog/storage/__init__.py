@@ -29,6 +29,8 @@ segments.py, segment.py, indexes.py     the segments of a log; one segment; its 
 segment_files.py, segment_checks.py     the base classes of a segment: its files and state; its checks of indexes and flush marks
 index_checks.py         compares the index entries that are used with their batches
 steps.py, scanning.py   reads from the page cache or the disk; all batches of a file
+segment_reader.py       reads a segment's file, and continues behind unreadable blocks
+old_formats.py          tells the message formats v0 and v1 from damage
 consumer_reads.py       reads for consumers, which need a record to move on
 undecided.py            holds back transactions whose marker may be among damaged offsets
 lending.py, file_ranges.py  large reads that are sent without a copy, and what that means for truncations

@@ -32,13 +32,13 @@ from raftlog.storage.damage.inspection import (
     inspect,
 )
 from raftlog.storage.damage.ranges import DamagedRange
-from raftlog.storage.damage.segment_reader import SegmentReader
 from raftlog.storage.indexes import OffsetIndex, TimeIndex
 from raftlog.storage.log_state import LogState
 from raftlog.storage.scanning import Scan
 from raftlog.storage.segment import Segment
 from raftlog.storage.segment_checksums import Layout
 from raftlog.storage.segment_files import INDEX_SUFFIX, TIME_INDEX_SUFFIX
+from raftlog.storage.segment_reader import SegmentReader
 from raftlog.storage.segments import EndsEarly
 from raftlog.storage.steps import run_blocking
 

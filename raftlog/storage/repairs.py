@@ -17,12 +17,12 @@ from raftlog.environment import Clock, Files
 from raftlog.errors import RaftlogError, StorageError
 from raftlog.storage.damage.rewriting import SEGMENT_BYTES_MAX, SegmentWriter
 from raftlog.storage.damage.salvage import Salvaged, salvage
-from raftlog.storage.damage.segment_reader import WINDOW_BYTES, SegmentReader
 from raftlog.storage.indexes import AbortedIndex
 from raftlog.storage.log import Log
 from raftlog.storage.room import has_room
 from raftlog.storage.segment import Segment
 from raftlog.storage.segment_files import CLEANED, LOG_SUFFIX, file_name
+from raftlog.storage.segment_reader import WINDOW_BYTES, SegmentReader
 
 Piece: TypeAlias = Salvaged | range
 """An intact batch, or offsets of which no intact copy was found."""

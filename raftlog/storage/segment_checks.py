@@ -13,7 +13,6 @@ from raftlog.errors import CorruptMessage, StorageError
 from raftlog.ids import Offset
 from raftlog.protocol.batches import HEADER_BYTES, BatchHeader, iterate_headers, parse_header
 from raftlog.storage import index_checks
-from raftlog.storage.damage.old_formats import file_has_old_format
 from raftlog.storage.flush_marks import FlushMark
 from raftlog.storage.indexes import (
     ABORTED_ENTRY_BYTES,
@@ -23,6 +22,7 @@ from raftlog.storage.indexes import (
     OffsetIndex,
     TimeIndex,
 )
+from raftlog.storage.old_formats import file_has_old_format
 from raftlog.storage.scanning import Scan, read_warm
 from raftlog.storage.segment_files import ABORTED_INDEX_SUFFIX, INDEX_SUFFIX, TIME_INDEX_SUFFIX, SegmentFiles
 from raftlog.storage.steps import Steps, run_blocking, run_cold

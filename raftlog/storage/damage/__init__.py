@@ -20,9 +20,7 @@ Suspected offsets become open again, or confirmed. Confirmed ones become open, o
 and doubtful ones are opened only by a copy from elsewhere, or by the operator.
 
 ranges.py           the offsets of a log that are closed to readers. Start here
-segment_reader.py   reads a segment's file, and continues behind unreadable blocks
 inspection.py       decides quickly whether a segment and its indexes are intact
-old_formats.py      tells the message formats v0 and v1 from damage
 salvage.py          finds the intact batches of a damaged segment
 rewriting.py        writes the segment that replaces a damaged one
 mending.py          does that while a log is opened, when no other replica can be asked

@@ -13,10 +13,10 @@ from raftlog.protocol.batches import parse_header
 from raftlog.storage import checkpoints
 from raftlog.storage.damage.inspection import ExpectedSegment, Pace
 from raftlog.storage.damage.salvage import salvage
-from raftlog.storage.damage.segment_reader import SegmentReader
 from raftlog.storage.log import Log
 from raftlog.storage.repairs import Replacement, SegmentRepairs
 from raftlog.storage.scanning import Scan
+from raftlog.storage.segment_reader import SegmentReader
 from raftlog.testing.simulation.memory_files import MemoryFiles
 
 DIRECTORY = "/data/flights-3"

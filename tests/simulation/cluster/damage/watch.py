@@ -14,7 +14,7 @@ from raftlog.broker.repair.scrubber import Selection
 from raftlog.broker.replication.committed import CommittedLog
 from raftlog.ids import TopicPartition
 from raftlog.quorum.disk.sync_mark import MARK_FILE
-from raftlog.storage.damage import segment_reader
+from raftlog.storage import segment_reader
 from raftlog.storage.log import Log
 from raftlog.storage.segment import Segment
 from tests.simulation.cluster.damage import harms, stored

@@ -11,7 +11,7 @@ import zlib
 from typing import Final
 
 from raftlog.environment import Buffer, File
-from raftlog.storage.damage.segment_reader import SegmentReader
+from raftlog.storage.segment_reader import SegmentReader
 
 OLD_FORMAT_REASON: Final = (
     "it is intact, but has the message format v0 or v1, which raftlog can't read. "
