@@ -147,9 +147,20 @@ class Loader:
         elif self.segments[-1].size_bytes >= flush_marks.AT_START_BYTES_MIN:
             self._mark(self.segments[-1], names)
         loaded = self._finish(end_offset, closed_offset=closed_offset)
+        if not self.clean_shutdown:
+            await self._replace_torn_checksums()
         if not self.clean_shutdown and not self.is_synced_later:
             await sync_recovered(self.segments[-1], self.directory)
         return loaded
+
+    async def _replace_torn_checksums(self) -> None:
+        """Replace the checksum files that a crash has torn, or a clean start would report them.
+
+        Those of the active segment follow with its next flush.
+        """
+        for segment in self.segments[:-1]:
+            if segment.has_damaged_checksums:
+                await segment.sync_all()
 
     def _mark(self, active: Segment, names: set[str]) -> None:
         """After a clean stop, the whole segment is on disk."""

@@ -78,6 +78,18 @@ def test_a_scrub_replaces_the_checksums_of_a_segment_that_a_start_has_checked() 
     run(main())
 
 
+def test_a_start_after_a_crash_replaces_the_torn_checksums_of_a_closed_segment() -> None:
+    async def main() -> None:
+        files = MemoryFiles()
+        log = await filled(files, 0, 0, 0, 0)
+        files.replace(log.segments.holding(0).path(CHECKSUMS_SUFFIX), bytes(8))
+        reopened = await after_a_crash(files, log, recovery_point=4)
+        assert not reopened.damage.rebuilt
+        reopened.segments.holding(0).load_checksums()  # It raises ValueError for a damaged file.
+
+    run(main())
+
+
 def test_a_segment_whose_end_is_unreadable_may_end_early() -> None:
     async def main() -> None:
         files = MemoryFiles()
