@@ -21,7 +21,6 @@ from raftlog.slices import in_slices
 from raftlog.storage import checkpoints, inventory
 from raftlog.storage.checkpoints import MetaProperties
 from raftlog.storage.closing import close_together
-from raftlog.storage.damage.ranges import OFFSET_MAX
 from raftlog.storage.departures import Departures
 from raftlog.storage.directory_checkpoints import DirectoryCheckpoints
 from raftlog.storage.directory_names import DELETED_SUFFIX, FUTURE_SUFFIX, STRAY_SUFFIX, find_partitions, is_deleted, unused_name
@@ -175,8 +174,6 @@ class LogDirectory(DirectoryCheckpoints):
             identity = self._identify(name, stored, was_replaced=name in removed)
             files = None if clean else self._files.list(self._path(str(name)))
             directory = self._directory_of(name)
-            # Kafka's cleaner writes its checkpoint after a round, so its gaps can be anywhere.
-            gaps_end = OFFSET_MAX if is_taken_over else self.cleaned_offsets.get(name, 0)
             log = await Log.open(
                 directory,
                 topic_partition=name,
@@ -186,7 +183,8 @@ class LogDirectory(DirectoryCheckpoints):
                 log_start_offset=log_starts.get(name, 0),
                 clean_shutdown=clean,
                 high_watermark=self.high_watermarks.get(name),
-                cleaned_offset=gaps_end,
+                cleaned_offset=self.cleaned_offsets.get(name, 0),
+                is_taken_over=is_taken_over,
                 is_synced_later=whole is not None and whole.holds(directory.path),
                 is_start_unknown=not log_starts or (had_start and name not in log_starts),
                 identity=identity,

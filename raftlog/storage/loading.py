@@ -96,7 +96,8 @@ class Loader:
     log_start_offset: Offset
     clean_shutdown: bool
     high_watermark: Offset | None = None
-    cleaned_offset: Offset = 0  # No compaction has come further.
+    cleaned_offset: Offset = 0  # No compaction is known to have come further.
+    is_taken_over: bool = False  # Apache Kafka or an earlier release has used the log last.
     topic_id: TopicId = NO_UUID
     is_synced_later: bool = False  # After a crash, the caller syncs the whole file system before the log is used.
     segments: list[Segment] = field(default_factory=list)
@@ -380,8 +381,9 @@ class Loader:
         """Up to here, a gap may come from compaction, and no crash explains it.
 
         Apache Kafka saves its recovery points once a minute, so they can be older than a compaction.
+        Its cleaner writes its checkpoint after a round, so its gaps can be anywhere.
         """
-        return max(self.recovery_point, self.cleaned_offset)
+        return OFFSET_MAX if self.is_taken_over else max(self.recovery_point, self.cleaned_offset)
 
     def _expected(self, place: int) -> ExpectedSegment:
         segment = self.segments[place]
@@ -443,7 +445,9 @@ class Loader:
                 try:
                     segment.load_aborted()
                 except (ValueError, StorageError) as error:
-                    self._note_rebuilt(segment.path(ABORTED_INDEX_SUFFIX), error)
+                    # A crash explains a torn checksum file, so that is no sign of a bad disk.
+                    if self.clean_shutdown or not segment.has_damaged_checksums:
+                        self._note_rebuilt(segment.path(ABORTED_INDEX_SUFFIX), error)
                     return place
         return len(self.segments)
 

@@ -7,7 +7,7 @@ then inspects the segment, and opens what is intact. So a false alarm costs a mo
 from __future__ import annotations
 
 import logging
-from contextlib import closing
+from contextlib import closing, suppress
 from typing import Final
 
 from raftlog.environment import Buffer
@@ -169,15 +169,22 @@ class LogChecks(LogState):
             await segment.check_newest()
         except StorageError as error:
             raise self.suspect(segment.base_offset, str(error)) from error
+        await self._confirm_end(segment)
+        if segment.is_removed or segment is self.segments.active:
+            return
+        # Damage at the end of a segment may stand for whole segments, which were younger.
+        next_offset = self.offsets_of(segment).stop
+        if self.damage.closed_within(range(next_offset - 1, next_offset)):
+            segment.note_lost_end(self.segments.holding(next_offset))
+
+    async def _confirm_end(self, segment: Segment) -> None:
+        """Inspect a closed segment if its intact batches end before the next segment begins."""
         end_offset = segment.unconfirmed_end_offset
         if end_offset is None or segment.is_removed or segment is self.segments.active:
             return
         if segment.end_problem(end_offset=end_offset, next_offset=self.offsets_of(segment).stop):
-            try:
+            with suppress(RecordsDamaged):  # The damaged offsets are closed then.
                 await self.require_intact(segment)
-            except RecordsDamaged:
-                if not segment.is_removed:
-                    segment.note_lost_end(self.segments.holding(self.offsets_of(segment).stop))
         segment.unconfirmed_end_offset = None
 
     async def require_intact(self, segment: Segment) -> None:

@@ -134,12 +134,13 @@ class CheckedSegment(SegmentFiles):
             return
         if found[0] != claimed[0] and scan.problem is None:
             self._report_damage(TIME_INDEX_SUFFIX)
-        if scan.problem is not None and not file_has_old_format(self.file):
+        is_damaged = scan.problem is not None and not file_has_old_format(self.file)
+        if is_damaged:
             self.has_understated_times = True  # The batches behind the damage may be newer.
         is_complete = scan.problem is None and size_bytes == self.size_bytes
         if found[0] > self.max_timestamp_ms or (is_complete and (found[0] != claimed[0] or found[1] < claimed[1])):
             self.max_timestamp_ms, self.max_timestamp_offset = found[0], max(found[1], self.base_offset)
-        self.unconfirmed_end_offset = end_offset if is_complete else None
+        self.unconfirmed_end_offset = end_offset if is_complete or is_damaged else None
         self._is_newest_checked = True
 
     def _note_first_times(self, size_bytes: int) -> Steps[None]:

@@ -7,13 +7,14 @@ import zlib
 from collections.abc import Callable
 
 import pytest
-from storage_helpers import T0, append, batch, config_of, new_log, open_log, run
+from storage_helpers import T0, ManualClock, append, batch, config_of, new_log, open_log, run
 
 from raftlog.core.log.transactions import AbortedTransaction
 from raftlog.errors import RecordsDamaged
 from raftlog.protocol.batches import iterate_headers
 from raftlog.storage import lending, segment, segment_checks
 from raftlog.storage.log import Log
+from raftlog.storage.repairs import Replacement, SegmentRepairs
 from raftlog.storage.timestamps import offset_for_timestamp, offset_of_max_timestamp
 from raftlog.testing.simulation.memory_files import MemoryFiles
 
@@ -251,8 +252,8 @@ def test_retention_passes_a_closed_segment_without_batches() -> None:
     assert expire(log, T0 + 1000 + COUNT) == 1
 
 
-@pytest.mark.parametrize("clean_shutdown", [True, False])
-def test_an_old_segment_does_not_expire_with_a_lost_young_one(clean_shutdown: bool) -> None:
+def with_a_lost_young_segment() -> MemoryFiles:
+    """Return the files of an old segment and the active one. The segment between them is gone."""
     files = MemoryFiles()
     log = new_log(files, retention_ms=1000)
     times_ms = (T0, T0 + 900, T0 + 1000)
@@ -263,8 +264,29 @@ def test_an_old_segment_does_not_expire_with_a_lost_young_one(clean_shutdown: bo
     for each, time_ms in zip(log.segments.from_offset(0), times_ms, strict=True):
         each.set_modified_ms(time_ms)
     files.remove(log.segments.holding(1).path())
+    return files
 
+
+@pytest.mark.parametrize("clean_shutdown", [True, False])
+@pytest.mark.parametrize("old_segment", ["intact", "flipped", "repaired in vain"])
+def test_an_old_segment_does_not_expire_with_a_lost_young_one(clean_shutdown, old_segment) -> None:
+    files = with_a_lost_young_segment()
+    if old_segment == "flipped":
+        content = bytearray(files.read(f"{FIRST}.log"))
+        content[-2] ^= 1
+        files.replace(f"{FIRST}.log", bytes(content))
+        files.set_modified_ms(f"{FIRST}.log", T0)
     config = config_of(retention_ms=1000)
     log = open_log(files, config=config, recovery_point=3, clean_shutdown=clean_shutdown)
+
+    async def no_replica(offsets):
+        yield offsets
+
+    if old_segment == "repaired in vain":
+        with pytest.raises(RecordsDamaged):
+            run(log.require_intact(log.segments.holding(0)))
+        repairs = SegmentRepairs(log, files, ManualClock())
+        run(repairs.replace(log.segments.holding(0), Replacement(copies=no_replica)))
+
     run(log.segments.check_expired(T0 + 1100, log.check_newest))
     assert log.delete_old_segments(T0 + 1100, 3) == 0

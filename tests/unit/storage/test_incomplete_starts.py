@@ -90,6 +90,21 @@ def test_a_start_after_a_crash_replaces_the_torn_checksums_of_a_closed_segment()
     run(main())
 
 
+def test_checksums_that_a_crash_has_torn_cause_no_report_about_the_txnindex() -> None:
+    async def main() -> None:
+        files = MemoryFiles()
+        log = await filled(files, 0)
+        log.segments.add_aborted(AbortedTransaction(7, 0, 0, 1))
+        log.roll()
+        append(log, batch(b"x"))
+        await log.flush()
+        files.replace(log.segments.holding(0).path(CHECKSUMS_SUFFIX), bytes(8))
+        reopened = await after_a_crash(files, log, recovery_point=2)
+        assert not reopened.damage.rebuilt
+
+    run(main())
+
+
 def test_a_segment_whose_end_is_unreadable_may_end_early() -> None:
     async def main() -> None:
         files = MemoryFiles()

@@ -82,7 +82,7 @@ def test_a_compacted_segment_that_counts_as_dense_keeps_the_batches_away_from_da
     assert run(kept_offsets()) == [0, 10, 50, 60, 70]
 
 
-def kept_by_a_start(offsets: range, flipped_bytes: list[int], *, cleaned_offset: int) -> list[int]:
+def kept_by_a_start(offsets: range, flipped_bytes: list[int], **known) -> list[int]:
     """Return the offsets that keep their records, if a closed segment had these and is mended."""
     files = MemoryFiles()
     log = new_log(files)
@@ -100,7 +100,7 @@ def kept_by_a_start(offsets: range, flipped_bytes: list[int], *, cleaned_offset:
     files.remove(segment.path(".index"))
 
     end_offset = log.log_end_offset
-    open_log(files, recovery_point=end_offset, clean_shutdown=True, cleaned_offset=cleaned_offset)
+    open_log(files, recovery_point=end_offset, clean_shutdown=True, **known)
     headers = iterate_headers(files.read(segment.path()))
     return [header.base_offset for _, header in headers if header.record_count]
 
@@ -113,3 +113,8 @@ def test_a_start_keeps_the_neighbours_of_damage_below_the_cleaned_offset() -> No
 def test_an_impossible_offset_costs_its_neighbour_nothing() -> None:
     kept = kept_by_a_start(range(6), [2 * SIZE + 62, 4 * SIZE + 5], cleaned_offset=0)
     assert kept == [0, 1, 3, 4, 5]
+
+
+def test_a_log_from_kafka_that_was_never_compacted_moves_no_record() -> None:
+    kept = kept_by_a_start(range(6), [2 * SIZE + 62, 3 * SIZE + 7], is_taken_over=True)
+    assert kept == [0, 1, 4, 5]
