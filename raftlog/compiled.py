@@ -29,11 +29,11 @@ VARIABLE: Final = "COMPILED_RAFTLOG"  # Another place for the binaries. Nodes re
 CHECKSUMS: Final = "checksums"  # A file in each build.
 # A class of these needs `@mypyc_attr(allow_interpreted_subclasses=True)` if another module has a subclass of it.
 MODULES: Final = (
-    "raftlog.broker.replication.fetch_requests",
-    "raftlog.broker.replication.fetch_service",
+    "raftlog.broker.replication.leader.fetch_requests",
+    "raftlog.broker.replication.leader.fetch_service",
     "raftlog.broker.replication.joint_appends",
-    "raftlog.broker.replication.partition",
-    "raftlog.broker.replication.purgatory",
+    "raftlog.broker.replication.partitions.partition",
+    "raftlog.broker.replication.partitions.purgatory",
     "raftlog.core.log.intake",
     "raftlog.core.log.producers",
     "raftlog.core.replication.leader",
@@ -45,15 +45,15 @@ MODULES: Final = (
     "raftlog.protocol.fetch",
     "raftlog.protocol.frames",
     "raftlog.protocol.produce",
-    "raftlog.server.apis.produce_repeated",
+    "raftlog.server.apis.produce_fast_path",
     "raftlog.server.apis.produce_returning_clients",
-    "raftlog.storage.appending",
-    "raftlog.storage.indexes",
-    "raftlog.storage.log_state",
-    "raftlog.storage.segment",
-    "raftlog.storage.segment_checks",
-    "raftlog.storage.segment_files",
-    "raftlog.storage.segments",
+    "raftlog.storage.log.appending",
+    "raftlog.storage.segments.indexes",
+    "raftlog.storage.log.log_state",
+    "raftlog.storage.segments.segment",
+    "raftlog.storage.segments.segment_checks",
+    "raftlog.storage.segments.segment_files",
+    "raftlog.storage.segments.log_segments",
 )
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 from unittest import mock
 
 from raftlog.ids import parse_uuid
-from raftlog.local.node_files import read_properties
+from raftlog.local.files.node_files import read_properties
 from raftlog.testing import Cluster
 from tests.waiting import PATIENT
 

@@ -13,7 +13,7 @@ import typer
 
 from raftlog.client.errors import ClientError
 from raftlog.extras import needed_for, require
-from raftlog.local.lazy_console import KEY_PARAMETER, KEY_VARIABLE, PORT_DEFAULT
+from raftlog.local.up.lazy_console import KEY_PARAMETER, KEY_VARIABLE, PORT_DEFAULT
 from raftlog.system import sockets
 
 from ..command import CommandSession, command

@@ -9,7 +9,7 @@ from typing import Annotated
 import typer
 
 from raftlog.client.errors import file_error
-from raftlog.local.grafana import dashboard_json
+from raftlog.local.monitoring.grafana import dashboard_json
 
 from ..common_options import needs_no_cluster
 from ..terminal.output import print_text

@@ -16,17 +16,10 @@ from typing import Final, NamedTuple
 
 from raftlog.client.errors import ClientError
 from raftlog.ids import new_kafka_id
-from raftlog.local.node_files import (
-    CONFIG_FILE,
-    DATA_DIRECTORY,
-    cluster_settings,
-    node_settings,
-    prepare_data_directory,
-    write_properties,
-)
+from raftlog.local.files.node_files import CONFIG_FILE, DATA_DIRECTORY, cluster_settings, node_settings, prepare_data_directory, write_properties
 from raftlog.local.ports import free_ports
 from raftlog.local.processes import is_running, kill_processes, stop_processes, tell_running, wait_for_end
-from raftlog.local.supervisor import NodeProcess
+from raftlog.local.up.supervisor import NodeProcess
 from raftlog.system.processes import Process, limit_files, set_paused, terminate
 from raftlog.text.lists import join_list
 

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from raftlog.local.processes import kill_processes, tell_running, wait_for_end
-from raftlog.local.supervisor import NodeProcess
+from raftlog.local.up.supervisor import NodeProcess
 from raftlog.system.processes import terminate
 
 from .client_base import COPIER, FINAL_TIMEOUT_S, FLUSH_TIMEOUT_S, LAST_COPIER, Spec, copy_topic

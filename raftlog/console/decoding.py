@@ -10,13 +10,13 @@ from starlette.requests import Request
 
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
-from raftlog.records.registry_access import open_registry
+from raftlog.records.schemas.registry_access import open_registry
 
 from .page import cluster_of
 
 if TYPE_CHECKING:
-    from raftlog.records.codec import SchemaId
-    from raftlog.records.conversion import Decoder
+    from raftlog.records.schemas.codec import SchemaId
+    from raftlog.records.schemas.conversion import Decoder
 
 FRESH_S: Final = 60.0
 SCHEMA_FRESH_S: Final = 5.0

@@ -6,7 +6,7 @@ from difflib import SequenceMatcher
 from typing import Final, NamedTuple
 
 from raftlog.client.errors import InvalidArgument
-from raftlog.records.text import indented_json
+from raftlog.records.text.lines import indented_json
 
 CONTEXT_LINES: Final = 5
 CHANGED_LINES_MAX: Final = 2000  # From the first change to the last one. The time of the comparison grows faster than this number.

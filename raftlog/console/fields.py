@@ -9,9 +9,9 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from raftlog.records.csv_output import cell
-from raftlog.records.rejects import csv_line
-from raftlog.records.text import MISSING, Consumed, field_of
+from raftlog.records.text.csv_output import cell
+from raftlog.records.text.lines import MISSING, Consumed, field_of
+from raftlog.records.text.rejects import csv_line
 from raftlog.text import exact_json
 from raftlog.text.display import iso_time
 

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 import msgspec
 
-from raftlog.records.text import Consumed
+from raftlog.records.text.lines import Consumed
 
 RECORDS_MIN: Final = 10  # With fewer, it is not clear which types are usual.
 USUAL_SHARE: Final = 0.9

@@ -15,7 +15,7 @@ from starlette.requests import Request
 from starlette.responses import HTMLResponse, RedirectResponse, Response
 
 from raftlog.client.errors import ClientError, InvalidArgument, Refused, Unreachable
-from raftlog.records.unpacking import DamagedBatch
+from raftlog.records.fetching.unpacking import DamagedBatch
 from raftlog.text.display import counted, duration_text, iso_time, printable, size_text
 
 from .cluster import Busy, Cluster

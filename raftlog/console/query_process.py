@@ -14,7 +14,7 @@ from pyarrow import types
 from raftlog.admin.connected import connect
 from raftlog.client.errors import ClientError, NotAuthorized
 from raftlog.errors import RaftlogError
-from raftlog.records.registry_access import open_registry
+from raftlog.records.schemas.registry_access import open_registry
 from raftlog.system.processes import lower_own_priority
 from raftlog.system.signals import listen_for_stop
 from raftlog.tables.client import TableClient
@@ -25,7 +25,7 @@ from .markup import cut
 from .queries import Job, Result, ResultColumn, too_large
 
 if TYPE_CHECKING:
-    from raftlog.records.registry import SchemaRegistry
+    from raftlog.records.schemas.registry import SchemaRegistry
 
 # These bound what the console has to hold and to render.
 COLUMNS_MAX: Final = 500

@@ -15,10 +15,10 @@ from raftlog.admin.queries.offsets import OFFSET_MAX
 from raftlog.client.brokers import Brokers
 from raftlog.client.session import Session
 from raftlog.ids import TopicPartition
-from raftlog.records.fetching import Skipped, read_windows
-from raftlog.records.ranges import Bounds
-from raftlog.records.text import Consumed
-from raftlog.records.windows import STEP_GROWTH, Unread
+from raftlog.records.fetching.single_fetch import Skipped, read_windows
+from raftlog.records.reading.ranges import Bounds
+from raftlog.records.reading.windows import STEP_GROWTH, Unread
+from raftlog.records.text.lines import Consumed
 
 STEP_MIN: Final = 20  # Offsets that are read at once from each partition. One more step costs more than a few records.
 STEP_MAX: Final = 50_000

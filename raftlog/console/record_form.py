@@ -10,7 +10,7 @@ from typing import Final
 import msgspec
 
 from raftlog.client.errors import InvalidArgument
-from raftlog.records.text import ANY_PARTITION, Consumed, Record, indented_json
+from raftlog.records.text.lines import ANY_PARTITION, Consumed, Record, indented_json
 
 BASE64: Final = "base64:"  # Before the value of a header that is no text in one line.
 COMPACT: Final = "compact"  # How JSON was written, for the value of the field `layout`.

@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from raftlog.records.text import Consumed
+from raftlog.records.text.lines import Consumed
 
 from .fields import Cells, cells_of
 from .markup import shortened
 
 if TYPE_CHECKING:
-    from raftlog.records.codec import SchemaId
-    from raftlog.records.conversion import Decoder
+    from raftlog.records.schemas.codec import SchemaId
+    from raftlog.records.schemas.conversion import Decoder
 
 
 class Rows:

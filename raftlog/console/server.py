@@ -22,8 +22,8 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 from raftlog.client.errors import ClientError
 from raftlog.client.session import Session
 from raftlog.errors import RaftlogError
-from raftlog.local.lazy_console import KEY_PARAMETER
-from raftlog.records.registry_access import open_registry
+from raftlog.local.up.lazy_console import KEY_PARAMETER
+from raftlog.records.schemas.registry_access import open_registry
 
 from .accounts import Accounts
 from .cluster import Workers

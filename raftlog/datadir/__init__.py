@@ -1,7 +1,7 @@
 """Reads and repairs the log directories of a node, whether raftlog or Apache Kafka wrote them. Each file is a tool of its own.
 
 dump.py        lists the entries of any file            stored.py      reads the logs and the metadata for the doctor
-aside.py       reads and discards set-aside records     restoring.py   writes them to a topic again
+set_aside_records.py       reads and discards set-aside records     set_aside_replay.py   writes them to a topic again
 disks.py       finds lost disks, and accepts new ones   recovery.py    recovers a lost metadata quorum
 migration.py   examines a node for the other system     unpacking.py   unpacks batches up to a limit
 full_disk.py         deletes the oldest segments of a stopped node

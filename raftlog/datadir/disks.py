@@ -11,8 +11,8 @@ from typing import Final, NamedTuple
 
 from raftlog.config.node import Settings
 from raftlog.errors import StorageError
-from raftlog.storage import checkpoints, inventory
-from raftlog.storage.files import OsFiles, is_locked
+from raftlog.storage.disk.files import OsFiles, is_locked
+from raftlog.storage.side_files import checkpoints, inventory
 from raftlog.system.permissions import let_others_read
 from raftlog.text.shell import shell_command
 

@@ -15,27 +15,37 @@ from typing import Any, BinaryIO, Final, TypeAlias
 
 from msgspec import Struct
 
+from raftlog.core.archive import records as remote_records
+from raftlog.core.archive.segments import SegmentState
 from raftlog.core.coordinators.tenants import TENANTS
 from raftlog.core.log.checkpoint_text import parse_checkpoint
 from raftlog.core.log.placeholders import Placeholder, stands_for_damage
 from raftlog.core.log.producers import ProducerStates
 from raftlog.core.log.transactions import AbortedTransaction
 from raftlog.core.metadata import records as metadata_records
-from raftlog.core.tiering import records as remote_records
-from raftlog.core.tiering.segments import SegmentState
 from raftlog.datadir.unpacking import UNPACKED_MIB_MAX, unpack
 from raftlog.errors import CorruptMessage, MessageTooLarge, RaftlogError, UnsupportedForMessageFormat
 from raftlog.ids import GROUP_METADATA_TOPIC, METADATA_TOPIC, REMOTE_METADATA_TOPIC, TopicName, format_uuid
 from raftlog.protocol.batches import BatchHeader, Compression, Record, verify
 from raftlog.protocol.control_records import ControlType, control_type_of, coordinator_epoch_of
 from raftlog.slices import at_once
-from raftlog.storage import aside, checked_json
-from raftlog.storage.checkpoints import SEGMENT_COUNTS, TOPIC_IDS
 from raftlog.storage.damage.ranges import DAMAGE_FILE, DAMAGED_SUFFIX
-from raftlog.storage.files import OsFiles
-from raftlog.storage.producer_snapshots import SNAPSHOT_SUFFIX
-from raftlog.storage.scanning import Scan
-from raftlog.storage.segment_files import ABORTED_INDEX_SUFFIX, CHECKSUMS_SUFFIX, CLEANED, DELETED, INDEX_SUFFIX, LOG_SUFFIX, SWAP, TIME_INDEX_SUFFIX
+from raftlog.storage.directories import set_aside_logs
+from raftlog.storage.disk.files import OsFiles
+from raftlog.storage.log.producer_snapshots import SNAPSHOT_SUFFIX
+from raftlog.storage.segments.scanning import Scan
+from raftlog.storage.segments.segment_files import (
+    ABORTED_INDEX_SUFFIX,
+    CHECKSUMS_SUFFIX,
+    CLEANED,
+    DELETED,
+    INDEX_SUFFIX,
+    LOG_SUFFIX,
+    SWAP,
+    TIME_INDEX_SUFFIX,
+)
+from raftlog.storage.side_files import checked_json
+from raftlog.storage.side_files.checkpoints import SEGMENT_COUNTS, TOPIC_IDS
 from raftlog.system.files import absolute_path, native_path, open_file
 
 Entry: TypeAlias = dict[str, Any]
@@ -82,7 +92,7 @@ class _AnyObject(Struct):
 
 def files_at(paths: Iterable[str]) -> list[str]:
     """Return the files that these paths mean: a directory stands for its segments. Raises StorageError."""
-    return [file for path in paths for file in (os.path.isdir(native_path(path)) and aside.segments_in(OsFiles(), path)) or [path]]
+    return [file for path in paths for file in (os.path.isdir(native_path(path)) and set_aside_logs.segments_in(OsFiles(), path)) or [path]]
 
 
 def dump(path: str, choice: Choice) -> Iterator[Entry]:
@@ -132,8 +142,8 @@ def _topic_of(path: str, decoder: Decoder, *, is_snapshot: bool) -> TopicName:
     if decoder is not Decoder.AUTOMATIC:
         return str(decoder.value)
     directory = os.path.basename(os.path.dirname(absolute_path(path)))
-    if aside.is_aside(directory):
-        directory = directory.removeprefix(aside.PREFIX).rpartition(".")[0]
+    if set_aside_logs.is_aside(directory):
+        directory = directory.removeprefix(set_aside_logs.PREFIX).rpartition(".")[0]
     return METADATA_TOPIC if is_snapshot else directory.rpartition("-")[0]
 
 

@@ -15,22 +15,22 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from raftlog.client.errors import InvalidArgument, file_error
+from raftlog.core.archive.catalog import Catalog
+from raftlog.core.archive.objects import key_of
+from raftlog.core.archive.segments import RemoteName
 from raftlog.core.log.epochs import EpochCache
 from raftlog.core.metadata.image import MetadataImage
-from raftlog.core.tiering.catalog import Catalog
-from raftlog.core.tiering.objects import key_of
-from raftlog.core.tiering.segments import RemoteName
 from raftlog.datadir.stored import PartitionFiles, Segment, begins_inside, partitions_in, read_metadata
 from raftlog.datadir.stored_catalog import stored_catalog
 from raftlog.datadir.uploads import Upload, unconfirmed_uploads
 from raftlog.environment import ObjectStore
 from raftlog.errors import WrongDirectory
 from raftlog.ids import BROKERS_TOPICS, METADATA_TOPIC, Offset, TopicPartition
-from raftlog.storage import checkpoints
-from raftlog.storage.files import OsFiles
-from raftlog.storage.producer_snapshots import SNAPSHOT_SUFFIX
-from raftlog.storage.scanning import Scan
-from raftlog.storage.segment_files import DELETED, LOG_SUFFIX, SUFFIXES, SWAP, file_name
+from raftlog.storage.disk.files import OsFiles
+from raftlog.storage.log.producer_snapshots import SNAPSHOT_SUFFIX
+from raftlog.storage.segments.scanning import Scan
+from raftlog.storage.segments.segment_files import DELETED, LOG_SUFFIX, SUFFIXES, SWAP, file_name
+from raftlog.storage.side_files import checkpoints
 from raftlog.system.file_systems import space_of
 from raftlog.system.permissions import inherit_owner
 

@@ -8,7 +8,7 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
 
-from raftlog.core.controller import tiering
+from raftlog.core.controller import archive
 from raftlog.core.log.checkpoint_text import parse_checkpoint
 from raftlog.core.metadata import records as r
 from raftlog.core.metadata.image import MetadataImage
@@ -28,7 +28,7 @@ from raftlog.ids import (
     TopicPartition,
 )
 from raftlog.quorum.repair.stored_log import with_records
-from raftlog.storage import checkpoints
+from raftlog.storage.side_files import checkpoints
 
 _PARTITION: Final = re.compile(r"([a-zA-Z0-9._-]+)-(\d+)")
 _COMPACTED: Final = (GROUP_METADATA_TOPIC, TRANSACTION_STATE_TOPIC)
@@ -130,7 +130,7 @@ def _has_lost_tiering(image: MetadataImage, name: TopicName, archived: Collectio
     A setting that switches tiering off, or compaction on, proves nothing: a lost change may have
     followed it.
     """
-    is_tiered = image.topic_configs(name).get(tiering.ENABLE, "").strip().lower() == "true"
+    is_tiered = image.topic_configs(name).get(archive.ENABLE, "").strip().lower() == "true"
     return image.topics[name].topic_id in archived and not is_tiered
 
 
@@ -140,7 +140,7 @@ def _is_only_compacted(image: MetadataImage, name: TopicName) -> bool:
 
 def _tiering_on(image: MetadataImage, name: TopicName) -> Iterator[r.ConfigRecord]:
     """Yield the settings of a tiered topic, which can't be compacted."""
-    wanted = {tiering.ENABLE: "true", "cleanup.policy": "delete"}
+    wanted = {archive.ENABLE: "true", "cleanup.policy": "delete"}
     if _is_only_compacted(image, name):
         wanted |= _NO_RETENTION  # Its own retention had no effect, and must not get one now.
     for key, value in wanted.items():

@@ -13,9 +13,9 @@ from raftlog.quorum.repair.kept_files import kept_logs
 from raftlog.quorum.repair.survey import survey
 from raftlog.quorum.voter_set import VoterSet, voters_of_settings
 from raftlog.slices import at_once
-from raftlog.storage.file_damage import DamagedFile
-from raftlog.storage.files import OsFiles
-from raftlog.storage.identity_files import check_identity
+from raftlog.storage.disk.files import OsFiles
+from raftlog.storage.side_files.file_damage import DamagedFile
+from raftlog.storage.side_files.identity_files import check_identity
 
 LOOKS_MAX: Final = 3  # A running node changes its files while they are read.
 

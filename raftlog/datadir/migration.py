@@ -34,8 +34,8 @@ from raftlog.quorum.disk.snapshots import decode_snapshot, latest_snapshot_file
 from raftlog.quorum.disk.state_file import STATE_FILE
 from raftlog.server.run import exposed_addresses
 from raftlog.slices import at_once
-from raftlog.storage import checkpoints
-from raftlog.storage.files import OsFiles, is_locked
+from raftlog.storage.disk.files import OsFiles, is_locked
+from raftlog.storage.side_files import checkpoints
 from raftlog.text.lists import join_list
 from raftlog.text.numbers import config_value
 from raftlog.text.properties import PLACEHOLDER, edit_properties, in_ascii, parse_properties, read_text

@@ -9,8 +9,8 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from raftlog.datadir.stored import Segment, partitions_in
-from raftlog.storage.files import OsFile
-from raftlog.storage.old_formats import file_has_old_format
+from raftlog.storage.disk.files import OsFile
+from raftlog.storage.segments.old_formats import file_has_old_format
 from raftlog.system.files import native_path, open_file
 
 NAMES_MAX: Final = 10

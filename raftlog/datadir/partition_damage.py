@@ -18,23 +18,16 @@ from raftlog.core.log.producers import ProducerStates
 from raftlog.datadir.stored import PartitionFiles, Segment, begins_inside
 from raftlog.ids import NO_UUID, Offset, TopicId, TopicPartition
 from raftlog.slices import at_once
-from raftlog.storage import checked_json, checkpoints
 from raftlog.storage.damage.inspection import MISSING_REASON, ExpectedSegment, Inspection, Pace, SegmentIndexes, inspect
 from raftlog.storage.damage.ranges import DAMAGE_FILE, DamagedRange, StoredDamage
 from raftlog.storage.damage.salvage import salvage
-from raftlog.storage.files import OsFile
-from raftlog.storage.indexes import AbortedIndex, OffsetIndex, TimeIndex
-from raftlog.storage.producer_snapshots import SNAPSHOT_SUFFIX
-from raftlog.storage.segment_checksums import NO_CHECKSUMS, SegmentChecksums
-from raftlog.storage.segment_files import (
-    ABORTED_INDEX_SUFFIX,
-    CHECKSUMS_SUFFIX,
-    INDEX_SUFFIX,
-    LOG_SUFFIX,
-    SWAP,
-    TIME_INDEX_SUFFIX,
-)
-from raftlog.storage.segment_reader import SegmentReader
+from raftlog.storage.disk.files import OsFile
+from raftlog.storage.log.producer_snapshots import SNAPSHOT_SUFFIX
+from raftlog.storage.segments.indexes import AbortedIndex, OffsetIndex, TimeIndex
+from raftlog.storage.segments.segment_checksums import NO_CHECKSUMS, SegmentChecksums
+from raftlog.storage.segments.segment_files import ABORTED_INDEX_SUFFIX, CHECKSUMS_SUFFIX, INDEX_SUFFIX, LOG_SUFFIX, SWAP, TIME_INDEX_SUFFIX
+from raftlog.storage.segments.segment_reader import SegmentReader
+from raftlog.storage.side_files import checked_json, checkpoints
 from raftlog.system.files import native_path, open_file
 
 DIRECTORY_CHECKPOINTS: Final = (

@@ -13,8 +13,8 @@ from typing import Final
 from raftlog.config.archive_url import parse_url
 from raftlog.config.node import KEYS, Settings
 from raftlog.config.topic import TopicConfig
+from raftlog.core.archive.objects import PLUGIN_CHUNK_BYTES
 from raftlog.core.metadata.image import MetadataImage
-from raftlog.core.tiering.objects import PLUGIN_CHUNK_BYTES
 from raftlog.ids import REMOTE_METADATA_TOPIC
 from raftlog.text.shell import shell_command
 

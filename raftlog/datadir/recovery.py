@@ -30,8 +30,8 @@ from raftlog.quorum.repair.recovery import remove_former_log, undo_recovery, wri
 from raftlog.quorum.repair.stored_log import StoredLog, read_stored_log, wholly_lost_log
 from raftlog.quorum.states import Standing
 from raftlog.quorum.voter_set import Address, VoterSet, addresses_of_settings, member_of_settings, voters_of_settings
-from raftlog.storage import checkpoints, inventory
-from raftlog.storage.files import OsFiles
+from raftlog.storage.disk.files import OsFiles
+from raftlog.storage.side_files import checkpoints, inventory
 
 __all__ = ["Plan", "RecoveryRefused", "StoredNode", "StoredQuorum", "plan_recovery", "recover", "stored_quorum", "undo"]
 

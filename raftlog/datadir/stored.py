@@ -25,12 +25,12 @@ from raftlog.quorum.membership.identity import FILE as VOTERS_FILE
 from raftlog.quorum.membership.missing import FILE as MISSING_FILE
 from raftlog.quorum.membership.missing import Missing as Missing
 from raftlog.quorum.repair.stored_log import read_stored_log
-from raftlog.storage.checkpoints import META_PROPERTIES, MetaProperties
-from raftlog.storage.directory_names import STRAY_SUFFIX, is_trash
-from raftlog.storage.file_damage import UNREADABLE
-from raftlog.storage.files import OsFiles
-from raftlog.storage.scanning import Found, Scan
-from raftlog.storage.segment_files import INDEX_SUFFIX, LOG_SUFFIX
+from raftlog.storage.directories.directory_names import STRAY_SUFFIX, is_trash
+from raftlog.storage.disk.files import OsFiles
+from raftlog.storage.segments.scanning import Found, Scan
+from raftlog.storage.segments.segment_files import INDEX_SUFFIX, LOG_SUFFIX
+from raftlog.storage.side_files.checkpoints import META_PROPERTIES, MetaProperties
+from raftlog.storage.side_files.file_damage import UNREADABLE
 from raftlog.system.files import native_path, open_file
 
 PARTITION: Final = re.compile(r"([a-zA-Z0-9._-]+)-(\d+)")

@@ -7,12 +7,12 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from typing import Final
 
-from raftlog.core.tiering.catalog import SNAPSHOT_FILE, Catalog
+from raftlog.core.archive.catalog import SNAPSHOT_FILE, Catalog
 from raftlog.environment import Files
 from raftlog.errors import CorruptMessage, StorageError
 from raftlog.ids import REMOTE_METADATA_TOPIC
 from raftlog.slices import at_once
-from raftlog.storage.segment_files import LOG_SUFFIX
+from raftlog.storage.segments.segment_files import LOG_SUFFIX
 
 _PARTITION: Final = re.compile(rf"{REMOTE_METADATA_TOPIC}-(\d+)")
 

@@ -12,14 +12,14 @@ from pathlib import Path
 
 from raftlog.config.node import Settings
 from raftlog.config.topic import TopicConfig
+from raftlog.core.archive.segments import RemoteName
 from raftlog.core.log.epochs import EpochCache
 from raftlog.core.metadata.image import MetadataImage
-from raftlog.core.tiering.segments import RemoteName
 from raftlog.datadir.stored import PartitionFiles, partitions_in
 from raftlog.datadir.stored_catalog import stored_catalog
 from raftlog.ids import Offset, TopicName, TopicPartition
-from raftlog.storage import checkpoints
-from raftlog.storage.files import OsFiles
+from raftlog.storage.disk.files import OsFiles
+from raftlog.storage.side_files import checkpoints
 from raftlog.text.shell import shell_command
 
 

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 from raftlog.environment import ObjectStore
 from raftlog.errors import ConfigError, ObjectDamaged, ObjectMissing, ObjectUnreadable, StoreError
-from raftlog.storage.archived_segments import require_objects
+from raftlog.storage.archive.archived_segments import require_objects
 
 ANSWER_TIMEOUT_S: Final = 30  # For one remote segment.
 SEGMENTS_AT_ONCE: Final = 16

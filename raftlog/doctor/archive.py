@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 def damages_of_archive(brokers: Sequence[Settings], image: MetadataImage) -> Iterator[Damage]:
     """Report brokers of one directory that disagree about their archive, and a directory that is missing or empty. No bucket is asked."""
-    from raftlog.core.tiering.owners import has_claimed, link_key, tokens_of
+    from raftlog.core.archive.owners import has_claimed, link_key, tokens_of
 
     urls = {url: [each.node_id for each in brokers if each.archive_url == url] for url in sorted({each.archive_url for each in brokers})}
     if len(urls) > 1:

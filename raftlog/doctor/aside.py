@@ -35,7 +35,7 @@ def set_aside_in_cluster(session: Session, brokers: Brokers, facts: Facts) -> li
 
 def set_aside_in_directory(place: Path, image: Any, damages: list[Damage]) -> SetAside:
     """`image` is the metadata in the node's files. Raises OSError, StorageError."""
-    from raftlog.datadir.aside import StoredAside, paths_in
+    from raftlog.datadir.set_aside_records import StoredAside, paths_in
     from raftlog.datadir.stored import identity_of
 
     kept = []

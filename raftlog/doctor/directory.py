@@ -30,9 +30,9 @@ from raftlog.datadir.stored import (
 )
 from raftlog.errors import ConfigError, StorageError
 from raftlog.ids import TopicPartition
-from raftlog.local.machine_files import configs_in, why_not_all_start
-from raftlog.local.node_files import CONFIG_FILE, DATA_DIRECTORY, META_PROPERTIES, log_directories, read_properties, remembered_cluster_id
-from raftlog.local.running import RESTORE_FOLDER
+from raftlog.local.files.machine_files import configs_in, why_not_all_start
+from raftlog.local.files.node_files import CONFIG_FILE, DATA_DIRECTORY, META_PROPERTIES, log_directories, read_properties, remembered_cluster_id
+from raftlog.local.up.running import RESTORE_FOLDER
 from raftlog.system.file_systems import is_read_only, space_of
 from raftlog.text.display import size_text
 from raftlog.text.properties import read_text

@@ -8,7 +8,7 @@ from typing import Final
 
 from raftlog.datadir.metadata_damage import metadata_damage
 from raftlog.ids import METADATA_TOPIC
-from raftlog.storage.file_damage import DamagedFile
+from raftlog.storage.side_files.file_damage import DamagedFile
 from raftlog.text.shell import shell_command
 
 from .facts import Damage

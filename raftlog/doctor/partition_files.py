@@ -17,8 +17,8 @@ from raftlog.datadir.partition_damage import DamagedSegment, DirectoryCheck, Log
 from raftlog.datadir.stored import PartitionFiles, partitions_in
 from raftlog.errors import StorageError
 from raftlog.protocol.scrub_report import DiskScrub, ScrubReport
-from raftlog.storage import checked_json
 from raftlog.storage.damage.inspection import Pace
+from raftlog.storage.side_files import checked_json
 from raftlog.text.display import offsets_text, size_text
 from raftlog.text.shell import shell_command, with_options
 

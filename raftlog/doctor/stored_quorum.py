@@ -10,8 +10,8 @@ from typing import Final, NamedTuple
 
 from raftlog.config.node import Settings
 from raftlog.datadir.stored import Missing, StoredMetadata, missing_voters, stored_voters
-from raftlog.local.machine_files import machine_directory
-from raftlog.local.node_files import CONFIG_FILE, META_PROPERTIES
+from raftlog.local.files.machine_files import machine_directory
+from raftlog.local.files.node_files import CONFIG_FILE, META_PROPERTIES
 from raftlog.system.shells import SHELL
 from raftlog.text.display import duration_text
 from raftlog.text.shell import shell_command

@@ -8,7 +8,7 @@ from pathlib import Path
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.datadir.stored import PartitionFiles
 from raftlog.ids import format_uuid
-from raftlog.storage.checkpoints import PARTITION_METADATA, parse_partition_metadata
+from raftlog.storage.side_files.checkpoints import PARTITION_METADATA, parse_partition_metadata
 from raftlog.system.shells import SHELL
 from raftlog.text.shell import shell_command
 

@@ -12,7 +12,7 @@ import msgspec
 from raftlog.protocol.aside_report import BYTES_MAX
 
 CONFIG_NAME: Final = "raftlog.archive"
-MOMENT_CONFIG_PREFIX: Final = "raftlog.moment."  # Only between brokers. See core/tiering/moment_steps.py.
+MOMENT_CONFIG_PREFIX: Final = "raftlog.moment."  # Only between brokers. See core/archive/moment_steps.py.
 ITEMS_MAX: Final = 20  # In each list.
 CHARACTERS_MAX: Final = 1000  # In the URL, and in each error.
 

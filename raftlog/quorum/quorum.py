@@ -36,9 +36,9 @@ from raftlog.quorum.states import CommittedBatch, Leadership, SnapshotId, Standi
 from raftlog.quorum.voter import Voter
 from raftlog.quorum.voter_set import Address, Member, VoterSet, member_of_settings, voters_of_settings
 from raftlog.slices import in_slices
-from raftlog.storage import inventory
-from raftlog.storage.checkpoints import PARTITION_METADATA, format_partition_metadata
-from raftlog.storage.file_damage import DamagedFile
+from raftlog.storage.side_files import inventory
+from raftlog.storage.side_files.checkpoints import PARTITION_METADATA, format_partition_metadata
+from raftlog.storage.side_files.file_damage import DamagedFile
 
 __all__ = ["RAFT_API_KEY", "CommittedBatch", "Leadership", "Quorum", "SnapshotId", "StateMachine", "VoterProgress"]
 

@@ -24,16 +24,8 @@ from raftlog.quorum.repair.healing import DRAFT_SUFFIX
 from raftlog.quorum.states import SnapshotId
 from raftlog.quorum.voter import Voter
 from raftlog.slices import in_slices
-from raftlog.storage.checkpoints import PARTITION_METADATA, format_partition_metadata
-from raftlog.storage.file_damage import (
-    CHANGED,
-    MISSING,
-    Content,
-    DamagedFile,
-    compare_later,
-    read_content_later,
-    repaired,
-)
+from raftlog.storage.side_files.checkpoints import PARTITION_METADATA, format_partition_metadata
+from raftlog.storage.side_files.file_damage import CHANGED, MISSING, Content, DamagedFile, compare_later, read_content_later, repaired
 
 BATCHES_PER_SLICE: Final = 4000  # About 2 ms.
 ATTEMPTS_MAX: Final = 3  # A segment is read again if entries were deleted meanwhile.

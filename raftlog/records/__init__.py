@@ -6,7 +6,7 @@ Sending
 sender.py       sends and counts, also in transactions                   producers.py    the settings of librdkafka
 input.py        the lines of a file, and how they become records         rejects.py      the file of refused lines
 record_file.py  `RecordFile`, which gives such a file to `Admin`
-copies.py       gives a copy the partitions of its original              delivery_problems.py    why records were not delivered
+source_partitions.py       gives a copy the partitions of its original              delivery_problems.py    why records were not delivered
 placement.py    keeps the partitions of a table's rows                   partitioners.py    how keys choose partitions
 ignored_properties.py    warns of client properties without an effect
 
@@ -18,16 +18,16 @@ membership.py   joins a group and commits, with librdkafka               share_m
 leaders.py      knows the leaders                                        acquired.py     what to acknowledge
 unpacking.py    turns one batch at a time into records                   old_formats.py  messages from before Kafka 0.11
 batch_order.py  finds damaged offsets and lengths in headers             stalls.py       finds partitions that get no records
-links.py        a connection and a thread for each broker                filters.py      selects records
-fetching.py     reads a few records for the console                      open_readers.py closes iterators at the exit
+broker_threads.py        a connection and a thread for each broker                filters.py      selects records
+single_fetch.py     reads a few records for the console                      open_readers.py closes iterators at the exit
 
 Text
-text.py         records from and to lines, JSON and CSV                  csv_output.py   records as rows
+lines.py         records from and to lines, JSON and CSV                  csv_output.py   records as rows
 declared_types.py    parses --types                                      typed_cells.py  gives these types to the cells of a CSV
 
 Schemas
 registry_access.py    finds a schema registry                            registry.py     its client
-conversion.py         converts whole records                             copy_checks.py  finds what a copy would change
+conversion.py         converts whole records                             round_trip_checks.py  finds what a copy would change
 codec.py              the one codec for Avro, Protobuf and JSON Schema   formats/        each format
 
 The codec's rule: a valid record that is decoded and encoded again is the same value of the same type. Any other record is refused with the reason.

@@ -24,28 +24,28 @@ from raftlog.client.session import Session
 from raftlog.ids import TopicPartition
 from raftlog.registry.embedded import EmbeddedRegistry
 
-from . import text
 from .delivery_problems import ends_sending, error_of_kind
-from .filters import compile_filter
-from .ignored_properties import warn_for_reader
-from .open_readers import closed_at_exit
-from .partitioners import choose_partitioner
-from .placement import Placement
-from .producers import COMPRESSIONS, DELIVERY_TIMEOUT_S_DEFAULT, has_topic, open_producer
-from .ranges import Range, find_range
-from .reader import READ_COMMITTED, READ_UNCOMMITTED, Events, Reader, Selection, Tail
+from .reading.filters import compile_filter
+from .reading.open_readers import closed_at_exit
+from .reading.ranges import Range, find_range
+from .reading.reader import READ_COMMITTED, READ_UNCOMMITTED, Events, Reader, Selection, Tail
 from .record import Record, record_of
 from .record_file import RecordFile, reading
-from .registry_access import open_registry
-from .sender import POLL_EVERY, Sender, TransactionalSender
-from .share_reader import ACCEPT, REJECT, RELEASE, ShareReader
+from .schemas.registry_access import open_registry
+from .sending.ignored_properties import warn_for_reader
+from .sending.partitioners import choose_partitioner
+from .sending.placement import Placement
+from .sending.producers import COMPRESSIONS, DELIVERY_TIMEOUT_S_DEFAULT, has_topic, open_producer
+from .sending.sender import POLL_EVERY, Sender, TransactionalSender
+from .share_groups.share_reader import ACCEPT, REJECT, RELEASE, ShareReader
+from .text import lines
 
 if TYPE_CHECKING:
     from confluent_kafka import KafkaError
 
-    from .registry import SchemaRegistry
+    from .schemas.registry import SchemaRegistry
 
-Decode: TypeAlias = Callable[[text.Consumed], text.Consumed] | None
+Decode: TypeAlias = Callable[[lines.Consumed], lines.Consumed] | None
 
 PROGRESS_EVERY_S: Final = 1.0
 
@@ -123,7 +123,7 @@ class RecordAdmin(Connected):
         with reading(records, warn) if isinstance(records, RecordFile) else nullcontext((_all_outgoing(records), None)) as (given, rejects):
             first = list(islice(given, 1)) if registry is not None and isinstance(records, RecordFile) else []  # It may name its topic.
             source = _Source(chain(first, given))
-            outgoing: Iterable[text.Record] = source
+            outgoing: Iterable[lines.Record] = source
             with as_client_errors():
                 if registry is not None:
                     path, refuse = None if schema is None else Path(schema), None if rejects is None else rejects.add
@@ -292,18 +292,18 @@ def _check_delivery(acks: object, rate: object, transactional_id: str | None, tr
 class _Source:
     """The caller's records. It keeps the exception that ends them, so that the sender can finish first and the caller gets it unchanged."""
 
-    def __init__(self, records: Iterable[text.Record]) -> None:
+    def __init__(self, records: Iterable[lines.Record]) -> None:
         self._records = records
         self._raised: Exception | None = None
 
-    def __iter__(self) -> Iterator[text.Record]:
+    def __iter__(self) -> Iterator[lines.Record]:
         try:
             yield from self._records
         except Exception as error:
             self._raised = error
             raise ClientError(str(error)) from None
 
-    def send_with(self, sender: Sender, records: Iterable[text.Record], report: OnProgress, *, rate: float | None, has_rejects: bool) -> None:
+    def send_with(self, sender: Sender, records: Iterable[lines.Record], report: OnProgress, *, rate: float | None, has_rejects: bool) -> None:
         """Send `records`, which are made from this source, until the first failure. Then raise it. A rejected record is no failure."""
         reported_s = time.monotonic()
 
@@ -317,7 +317,7 @@ class _Source:
             error = sender.first_error
             return None if has_rejects and error is not None and not ends_sending(error) else error
 
-        def until_refused() -> Iterator[text.Record]:
+        def until_refused() -> Iterator[lines.Record]:
             for record in records:
                 yield record
                 if sender.first_error is not None and failure() is not None:
@@ -339,24 +339,24 @@ class _Source:
         report(Progress(sender.counts, completed=sender.acknowledged, total=sender.sent))
 
 
-def _all_outgoing(records: Iterable[object]) -> Iterator[text.Record]:
+def _all_outgoing(records: Iterable[object]) -> Iterator[lines.Record]:
     for number, record in enumerate(records, 1):
         yield _outgoing(record, number)
 
 
-def _outgoing(record: object, number: int) -> text.Record:
-    if isinstance(record, text.Record):  # The rows of a table arrive in this form.
+def _outgoing(record: object, number: int) -> lines.Record:
+    if isinstance(record, lines.Record):  # The rows of a table arrive in this form.
         return record
     if isinstance(record, (bytes, bytearray, memoryview, str)):
         record = Record(record)
     if not isinstance(record, Record):
         raise InvalidArgument(f"record {number} must be a Record, bytes or a string, not {type(record).__name__}")
-    if record.timestamp_ms is not None and record.timestamp_ms <= text.NOW:
+    if record.timestamp_ms is not None and record.timestamp_ms <= lines.NOW:
         raise InvalidArgument(f"record {number}: librdkafka can't send the timestamp {record.timestamp_ms}")
     if any("\0" in name for name, _ in record.headers):
         raise InvalidArgument(f"record {number}: librdkafka can't send a header with a zero byte in its name")
-    partition = text.ANY_PARTITION if record.partition is None else record.partition
-    return text.Record(record.key, record.value, list(record.headers), partition, record.timestamp_ms or text.NOW)
+    partition = lines.ANY_PARTITION if record.partition is None else record.partition
+    return lines.Record(record.key, record.value, list(record.headers), partition, record.timestamp_ms or lines.NOW)
 
 
 def _read(
@@ -394,13 +394,13 @@ def _read_shared(
         yield from _decoded(reader.records(answer=answer, count=selection.count, follow=selection.follow, may_repeat=selection.follow))
 
 
-def _decoded(records: Generator[text.Consumed]) -> Iterator[Record]:
+def _decoded(records: Generator[lines.Consumed]) -> Iterator[Record]:
     """Yield the records in their public form."""
     with closing(records):
         yield from (record_of(_checked(found)) for found in records)
 
 
-def _checked(found: text.Consumed) -> text.Consumed:
+def _checked(found: lines.Consumed) -> lines.Consumed:
     """Raise ClientError for a record that its schema could not decode."""
     if found.key_problem or found.value_problem or found.plain:
         problem = found.key_problem or found.value_problem or f"the {found.plain[0]} was not written with a schema registry"
@@ -408,12 +408,12 @@ def _checked(found: text.Consumed) -> text.Consumed:
     return found
 
 
-def _strict(decode: Callable[[text.Consumed], text.Consumed]) -> Decode:
+def _strict(decode: Callable[[lines.Consumed], lines.Consumed]) -> Decode:
     """Check records before a filter. It would otherwise leave out those that can't be decoded, and a group would commit them."""
     return lambda record: _checked(decode(record))
 
 
-def _without_schema(record: text.Consumed) -> text.Consumed:
+def _without_schema(record: lines.Consumed) -> lines.Consumed:
     """Raise ClientError for a value that begins with the id of a schema: no condition would ever match it."""
     if record.value is not None and len(record.value) > 5 and record.value[0] == 0:
         raise ClientError(f"{record.topic}-{record.partition}, offset {record.offset}: the value seems to have a schema, so where needs registry")

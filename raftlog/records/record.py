@@ -10,7 +10,7 @@ from typing import Any, Final, TypeAlias
 from raftlog.admin.arguments import EPOCH, MILLISECOND, timestamp_of, whole_number
 from raftlog.client.errors import InvalidArgument
 
-from .text import Consumed
+from .text.lines import Consumed
 
 Content: TypeAlias = bytes | bytearray | memoryview | str | None
 

@@ -13,10 +13,10 @@ from typing import Final, Literal
 from raftlog.admin.arguments import one_name, whole_number
 from raftlog.client.errors import ClientError, InvalidArgument
 
-from . import text
-from .input import CSV, FORMATS, JSON_LINES, Layout, lines_from, opened, table_options
 from .record import Content, Record
-from .rejects import Rejects
+from .text import lines as text
+from .text.input import CSV, FORMATS, JSON_LINES, Layout, lines_from, opened, table_options
+from .text.rejects import Rejects
 
 OPTIONS: Final = r"(?<![\w'-])--(csv|json-lines|encoding|key-separator|key-field|key|tombstones|delimiter|columns|header-line|short-rows)(?![\w-])"
 

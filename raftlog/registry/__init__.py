@@ -1,6 +1,6 @@
 """The schema registry: Confluent's REST API for Avro, JSON Schema and Protobuf, with its schemas in the topic `_schemas`.
 
-serving.py      starts it                          app.py          HTTP; question.py reads a request, answers.py lists all
+serving.py      starts it                          app.py          HTTP; request.py reads a request, answers.py lists all
 logins.py       checks users                       permissions.py  what a user may do with a subject
 registry.py     decides                            candidate.py    finds a schema among the versions, and compares it with them
 log.py          how instances agree                topic.py        the requests to the cluster

@@ -16,9 +16,9 @@ from raftlog.registry.contexts import ALL_CONTEXTS, DEFAULT_CONTEXT, GLOBAL, clo
 from raftlog.registry.errors import RegistryError
 from raftlog.registry.formats import KINDS
 from raftlog.registry.permissions import Permissions, Right
-from raftlog.registry.question import Question, context_named, number_of, version_of
 from raftlog.registry.records import CONFIG, MODE, StoredSchema
 from raftlog.registry.registry import SchemaRegistry
+from raftlog.registry.request import Question, context_named, number_of, version_of
 from raftlog.registry.settings import IMPORT, LEVEL, MODES, behind_alias, checked_changes, config_of, mode_of, unknown_settings
 from raftlog.registry.state import State, referred
 from raftlog.slices import in_slices

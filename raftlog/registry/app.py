@@ -15,8 +15,8 @@ from raftlog.registry import errors
 from raftlog.registry.answers import Answer
 from raftlog.registry.errors import RegistryError
 from raftlog.registry.permissions import Permissions
-from raftlog.registry.question import Question
 from raftlog.registry.registry import SchemaRegistry
+from raftlog.registry.request import Question
 from raftlog.registry.web import foreign_origin, host_name, is_loopback
 
 CONTENT_TYPE: Final = "application/vnd.schemaregistry.v1+json"

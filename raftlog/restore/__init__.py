@@ -1,4 +1,4 @@
-"""Builds the data of a new cluster from an archive. Start with `local/restore.py`, which has the order of the steps.
+"""Builds the data of a new cluster from an archive. Start with `restore/procedure.py`, which has the order of the steps.
 
 docs/archive-reference.md explains the terms: moment, cut, copy, piece, head, state, generation.
 

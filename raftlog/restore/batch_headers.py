@@ -12,7 +12,7 @@ from collections.abc import Iterator, Sequence
 from itertools import pairwise
 from typing import Final, NamedTuple
 
-from raftlog.core.tiering.objects import BLOCK_BYTES, Manifest
+from raftlog.core.archive.objects import BLOCK_BYTES, Manifest
 from raftlog.environment import Buffer
 from raftlog.protocol.batches import HEADER_BYTES, BatchHeader, parse_header
 from raftlog.protocol.checksum import crc32c

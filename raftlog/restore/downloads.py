@@ -12,10 +12,10 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import BinaryIO, Final, NamedTuple
 
+from raftlog.core.archive.objects import LOG, Manifest
+from raftlog.core.archive.segments import RemoteName
 from raftlog.core.log.epochs import EpochCache
 from raftlog.core.log.producers import ProducerStates
-from raftlog.core.tiering.objects import LOG, Manifest
-from raftlog.core.tiering.segments import RemoteName
 from raftlog.environment import ObjectStore
 from raftlog.errors import ObjectDamaged, ObjectMissing
 from raftlog.ids import NO_LEADER_EPOCH, LeaderEpoch, Offset
@@ -23,7 +23,7 @@ from raftlog.protocol.batches import EPOCH_END, BatchHeader, parse_header, patch
 from raftlog.restore.segments import Lineage
 from raftlog.restore.sources import Batch, Source, WrongChecksum, read_whole, salvage, salvage_changed
 from raftlog.restore.transactions import abort_markers
-from raftlog.storage.markers import end_marker
+from raftlog.storage.segments.markers import end_marker
 
 AGES_MAX: Final = 256  # The offsets of a download are divided into this many ranges.
 OBJECT_BYTES_MAX: Final = 2**31  # Of a segment.

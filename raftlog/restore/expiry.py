@@ -12,7 +12,7 @@ from typing import Final
 
 from raftlog.config.archive import LIKE_RETENTION
 from raftlog.config.topic import TopicConfig
-from raftlog.core.tiering.segments import RemotePartition, SegmentState
+from raftlog.core.archive.segments import RemotePartition, SegmentState
 from raftlog.ids import INTERNAL_TOPICS, Offset, TopicName
 from raftlog.restore.downloads import Age
 from raftlog.restore.metadata import NewTopic

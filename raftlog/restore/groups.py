@@ -14,6 +14,7 @@ from typing import Final, Literal, NamedTuple, TypeAlias
 from msgspec import Struct
 from msgspec.structs import replace
 
+from raftlog.core.archive.segments import RemoteName
 from raftlog.core.coordinators.groups import codec
 from raftlog.core.coordinators.groups.classic.records import GroupValue
 from raftlog.core.coordinators.groups.consumer.records import RegexKey
@@ -23,9 +24,8 @@ from raftlog.core.coordinators.keys import partition_of
 from raftlog.core.coordinators.shard import KeyValue
 from raftlog.core.coordinators.share import records as share
 from raftlog.core.coordinators.share.shard import ShareShard
-from raftlog.core.log.newest import NewestRecords
+from raftlog.core.log.replay.latest_per_key import NewestRecords
 from raftlog.core.sharing.records_in_flight import FINISHED
-from raftlog.core.tiering.segments import RemoteName
 from raftlog.ids import NO_LEADER_EPOCH, GroupId, Offset, TopicId, TopicName
 from raftlog.protocol.batches import Record, encode_batch, iterate_batches, iterate_records
 from raftlog.slices import at_once

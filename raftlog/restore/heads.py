@@ -8,14 +8,14 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 
+from raftlog.core.archive.backups import Head, Listing, Piece, Stamp, copy_key, head_stamps
+from raftlog.core.archive.objects import MANIFEST, Manifest
+from raftlog.core.archive.segments import RemoteName, RemoteSegment
 from raftlog.core.log.epochs import EpochCache
-from raftlog.core.tiering.copies import Head, Listing, Piece, Stamp, copy_key, head_stamps
-from raftlog.core.tiering.objects import MANIFEST, Manifest
-from raftlog.core.tiering.segments import RemoteName, RemoteSegment
 from raftlog.environment import ObjectStore
 from raftlog.errors import ObjectDamaged, ObjectMissing
 from raftlog.restore.sources import Source
-from raftlog.storage.archived_copies import get_head
+from raftlog.storage.archive.archived_backups import get_head
 from raftlog.storage.stores.limits import MANIFEST_BYTES_MAX, get_limited
 
 

@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 from raftlog.client.progress import OnProgress
 from raftlog.config.node import Settings
 from raftlog.config.topic import TopicConfig
-from raftlog.core.tiering.catalog import SNAPSHOT_FILE, Catalog
+from raftlog.core.archive.catalog import SNAPSHOT_FILE, Catalog
 from raftlog.environment import Environment, SystemClock
 from raftlog.errors import StorageError
 from raftlog.ids import METADATA_TOPIC, NO_UUID, REMOTE_METADATA_TOPIC, LeaderEpoch, NodeId, TopicName, TopicPartition
@@ -19,10 +19,10 @@ from raftlog.restore.partitions import RestoredPartition
 from raftlog.restore.plan import NewLog
 from raftlog.restore.workers import PARTITIONS_AT_ONCE, for_each
 from raftlog.slices import at_once
-from raftlog.storage import checkpoints
-from raftlog.storage.files import OsFiles
-from raftlog.storage.log import Log
+from raftlog.storage.disk.files import OsFiles
+from raftlog.storage.log.log import Log
 from raftlog.storage.manager import LogManager
+from raftlog.storage.side_files import checkpoints
 
 
 def system_environment() -> Environment:

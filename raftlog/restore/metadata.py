@@ -11,12 +11,12 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
+from raftlog.core.archive.state import is_archived
 from raftlog.core.controller.recovery import EPOCHS_SKIPPED
 from raftlog.core.metadata import records as r
 from raftlog.core.metadata.entities import EMPTY
 from raftlog.core.metadata.features import ELR_FEATURE, MIN_ISR_CONFIG
 from raftlog.core.metadata.image import NOTHING, MetadataImage
-from raftlog.core.tiering.state import is_archived
 from raftlog.errors import StoreError
 from raftlog.ids import DIRECTORY_UNASSIGNED, NO_BROKER_EPOCH, NO_NODE, LeaderEpoch, NodeId, ProducerId, TopicId, TopicName
 from raftlog.quorum.repair.recovery import PRODUCER_IDS_SKIPPED

@@ -7,14 +7,14 @@ from dataclasses import dataclass, field
 from typing import Final, Literal, TypeAlias
 
 from raftlog.client.errors import InvalidArgument
-from raftlog.core.tiering.moments import Moment, MomentId, moments_up_to
-from raftlog.core.tiering.progress import Progress
-from raftlog.core.tiering.state import State, decode_state, state_stamp
+from raftlog.core.archive.moments import Moment, MomentId, moments_up_to
+from raftlog.core.archive.progress import Progress
+from raftlog.core.archive.state import State, decode_state, state_stamp
 from raftlog.environment import ObjectStore
 from raftlog.errors import ObjectDamaged, ObjectMissing
 from raftlog.slices import in_slices
-from raftlog.storage.archived_cluster import read_last_whole_link, read_state, state_keys
-from raftlog.storage.archived_moments import list_moments, read_moment
+from raftlog.storage.archive.archived_cluster import read_last_whole_link, read_state, state_keys
+from raftlog.storage.archive.archived_moments import list_moments, read_moment
 from raftlog.text.display import iso_time
 
 LATEST: Final = "latest"

@@ -15,15 +15,15 @@ from dataclasses import dataclass, field
 from itertools import pairwise
 from typing import Literal, NamedTuple
 
+from raftlog.core.archive.backups import Head, Listing, Stamp
+from raftlog.core.archive.moments import Cut, MomentId
+from raftlog.core.archive.objects import key_of
+from raftlog.core.archive.progress import Position
+from raftlog.core.archive.segments import RemoteName, RemoteSegment
+from raftlog.core.archive.takes import Take
 from raftlog.core.controller.recovery import EPOCHS_SKIPPED
 from raftlog.core.log.epochs import EpochCache
 from raftlog.core.log.producers import ProducerStates
-from raftlog.core.tiering.copies import Head, Listing, Stamp
-from raftlog.core.tiering.moments import Cut, MomentId
-from raftlog.core.tiering.objects import key_of
-from raftlog.core.tiering.progress import Position
-from raftlog.core.tiering.segments import RemoteName, RemoteSegment
-from raftlog.core.tiering.takes import Take
 from raftlog.environment import ObjectStore
 from raftlog.ids import NO_LEADER_EPOCH, LeaderEpoch, Offset
 from raftlog.restore.downloads import Download, Downloads, Wanted

@@ -12,8 +12,8 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Final, NamedTuple
 
-from raftlog.core.tiering import records
-from raftlog.core.tiering.segments import RemoteName, SegmentState
+from raftlog.core.archive import records
+from raftlog.core.archive.segments import RemoteName, SegmentState
 from raftlog.errors import CorruptMessage, InvalidRecord, ObjectDamaged
 from raftlog.ids import (
     GROUP_METADATA_TOPIC,

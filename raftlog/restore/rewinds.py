@@ -19,7 +19,7 @@ from raftlog.protocol.batches import BatchHeader, Record, encode_batch, iterate_
 from raftlog.protocol.control_records import encode_end_marker
 from raftlog.restore.groups import Copy, EarlierOffset, ValueKey, newest_values
 from raftlog.restore.transactions import Rewind
-from raftlog.storage.markers import end_marker
+from raftlog.storage.segments.markers import end_marker
 
 
 class Rewound(NamedTuple):

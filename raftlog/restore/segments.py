@@ -7,11 +7,11 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
+from raftlog.core.archive.objects import INDEXES, LOG, MANIFEST, Indexes, Manifest, key_of, topic_of
+from raftlog.core.archive.segments import RemoteName, RemotePartition, RemoteSegment, SegmentState
+from raftlog.core.archive.takes import Take
 from raftlog.core.log.epochs import EpochCache
 from raftlog.core.log.producers import ProducerStates
-from raftlog.core.tiering.objects import INDEXES, LOG, MANIFEST, Indexes, Manifest, key_of, topic_of
-from raftlog.core.tiering.segments import RemoteName, RemotePartition, RemoteSegment, SegmentState
-from raftlog.core.tiering.takes import Take
 from raftlog.environment import ObjectStore, StoredObject
 from raftlog.errors import ObjectDamaged, ObjectMissing
 from raftlog.ids import NO_LEADER_EPOCH, LeaderEpoch, Offset

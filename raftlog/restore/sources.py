@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator, Iterator, Sequence
 from itertools import pairwise
 from typing import Final, NamedTuple
 
-from raftlog.core.tiering.objects import BLOCK_BYTES, LOG, MANIFEST, Manifest
+from raftlog.core.archive.objects import BLOCK_BYTES, LOG, MANIFEST, Manifest
 from raftlog.environment import ObjectStore
 from raftlog.errors import CorruptMessage, ObjectDamaged, UnsupportedForMessageFormat
 from raftlog.ids import Offset

@@ -8,22 +8,22 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
-from raftlog.broker.tiering.cuts import OF_GROUPS
-from raftlog.broker.tiering.led import is_excluded
+from raftlog.broker.archive.cuts import OF_GROUPS
+from raftlog.broker.archive.partition_progress import is_excluded
 from raftlog.client.errors import InvalidArgument
 from raftlog.client.progress import OnProgress, Progress
 from raftlog.config.node import KEYS, Settings
 from raftlog.config.topic import TopicConfig
+from raftlog.core.archive import backups
+from raftlog.core.archive.moments import Cut, MomentId
+from raftlog.core.archive.owners import ALL_BROKERS
+from raftlog.core.archive.progress import Progress as Report
+from raftlog.core.archive.progress import positions_of
+from raftlog.core.archive.segments import RemoteName
+from raftlog.core.archive.state import DeletedTopic, State
+from raftlog.core.archive.takes import Take
 from raftlog.core.metadata.entities import EMPTY
 from raftlog.core.metadata.image import MetadataImage
-from raftlog.core.tiering import copies
-from raftlog.core.tiering.moments import Cut, MomentId
-from raftlog.core.tiering.owners import ALL_BROKERS
-from raftlog.core.tiering.progress import Progress as Report
-from raftlog.core.tiering.progress import positions_of
-from raftlog.core.tiering.segments import RemoteName
-from raftlog.core.tiering.state import DeletedTopic, State
-from raftlog.core.tiering.takes import Take
 from raftlog.environment import ObjectStore
 from raftlog.errors import ObjectDamaged, ObjectMissing
 from raftlog.ids import INTERNAL_TOPICS, TopicId, TopicName
@@ -34,8 +34,8 @@ from raftlog.restore.segments import SegmentReader
 from raftlog.restore.topics import Chosen, Selection, choose_topics, untiered
 from raftlog.restore.verification import DamagedMoment, MomentVerifier, Verdict
 from raftlog.restore.workers import MANIFESTS_AT_ONCE, PARTITIONS_AT_ONCE, for_each
-from raftlog.storage.archived_cluster import note_keys, read_deleted, read_state, read_takes
-from raftlog.storage.archived_copies import read_reports
+from raftlog.storage.archive.archived_backups import read_reports
+from raftlog.storage.archive.archived_cluster import note_keys, read_deleted, read_state, read_takes
 from raftlog.text.display import counted, iso_time
 
 OBJECTS_PER_REPORT: Final = 1000
@@ -155,7 +155,7 @@ class Surveyor:
     async def _read_partitions(
         self,
         names: Sequence[RemoteName],
-        listings: Mapping[RemoteName, copies.Listing],
+        listings: Mapping[RemoteName, backups.Listing],
         kinds: Mapping[TopicName, Kind],
         goals: _Goals,
     ) -> dict[TopicName, list[RestoredPartition]]:
@@ -209,13 +209,13 @@ class Surveyor:
             _undo_lowered_retentions(chosen, former, earlier.image, self._former_settings(earlier))
         return chosen
 
-    async def _list(self) -> dict[RemoteName, dict[tuple[copies.Stamp, str], int]]:
+    async def _list(self) -> dict[RemoteName, dict[tuple[backups.Stamp, str], int]]:
         """List the whole archive. Return the objects of the copies."""
-        listings: dict[RemoteName, dict[tuple[copies.Stamp, str], int]] = {}
+        listings: dict[RemoteName, dict[tuple[backups.Stamp, str], int]] = {}
         self._segments.listed.clear()
         count = 0
         async for stored in self._store.list(""):
-            if (parsed := copies.parse_key(stored.key)) is not None:
+            if (parsed := backups.parse_key(stored.key)) is not None:
                 listings.setdefault(parsed[0], {})[parsed[1:]] = stored.size_bytes
             else:
                 self._segments.note(stored)

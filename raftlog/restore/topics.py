@@ -10,11 +10,11 @@ from typing import Final
 from raftlog.broker.cluster.own_topics import OWN_TOPICS
 from raftlog.client.errors import InvalidArgument
 from raftlog.config.node import Settings
+from raftlog.core.archive.segments import RemoteName
+from raftlog.core.archive.state import DeletedTopic, is_topic_name
 from raftlog.core.metadata.entities import Topic
 from raftlog.core.metadata.features import MIN_ISR_CONFIG
 from raftlog.core.metadata.image import MetadataImage
-from raftlog.core.tiering.segments import RemoteName
-from raftlog.core.tiering.state import DeletedTopic, is_topic_name
 from raftlog.ids import INTERNAL_TOPICS, REMOTE_METADATA_TOPIC, TopicId, TopicName, format_uuid
 from raftlog.restore.metadata import NewTopic
 from raftlog.restore.moments import At

@@ -24,7 +24,7 @@ from raftlog.core.log.producers import NO_COORDINATOR_EPOCH, ProducerStates
 from raftlog.ids import GROUP_METADATA_TOPIC, ProducerEpoch, ProducerId, TopicPartition
 from raftlog.protocol.batches import NO_PRODUCER_ID, iterate_batches, iterate_records
 from raftlog.protocol.control_records import encode_end_marker
-from raftlog.storage.markers import end_marker
+from raftlog.storage.segments.markers import end_marker
 
 SKEW_MS_MAX: Final = 1000  # The clocks of two brokers are taken to differ by this much at most.
 NEVER_MS: Final = 2**62

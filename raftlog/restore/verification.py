@@ -11,11 +11,11 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from raftlog.client.progress import OnProgress, Progress
-from raftlog.core.tiering.copies import Listing
-from raftlog.core.tiering.moments import Cut, MomentId
-from raftlog.core.tiering.segments import RemoteName
-from raftlog.core.tiering.state import State, decode_state
-from raftlog.core.tiering.takes import Take
+from raftlog.core.archive.backups import Listing
+from raftlog.core.archive.moments import Cut, MomentId
+from raftlog.core.archive.segments import RemoteName
+from raftlog.core.archive.state import State, decode_state
+from raftlog.core.archive.takes import Take
 from raftlog.environment import ObjectStore
 from raftlog.errors import ObjectDamaged, ObjectMissing
 from raftlog.ids import TopicId, TopicName
@@ -24,7 +24,7 @@ from raftlog.restore.partitions import Goal, Kind, choose
 from raftlog.restore.segments import SegmentReader
 from raftlog.restore.workers import MANIFESTS_AT_ONCE, PARTITIONS_AT_ONCE, for_each
 from raftlog.slices import in_slices
-from raftlog.storage.archived_moments import list_moments, read_moment
+from raftlog.storage.archive.archived_moments import list_moments, read_moment
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -66,7 +66,7 @@ from raftlog.server.apis.log_queries import LogQueryHandlers
 from raftlog.server.apis.metadata import ClusterHandlers
 from raftlog.server.apis.offsets import OffsetHandlers
 from raftlog.server.apis.produce import ProduceHandler
-from raftlog.server.apis.produce_repeated import RepeatedProduce
+from raftlog.server.apis.produce_fast_path import RepeatedProduce
 from raftlog.server.apis.repair import UNADVERTISED, RepairHandlers
 from raftlog.server.apis.share_consumers import ShareConsumerHandlers
 from raftlog.server.apis.share_groups import ShareGroupHandlers
@@ -89,7 +89,7 @@ from raftlog.slices import in_slices
 from raftlog.storage.manager import LogManager
 
 if TYPE_CHECKING:
-    from raftlog.broker.tiering.tiering import Tiering
+    from raftlog.broker.archive.manager import Tiering
 
 LEAVE_TIMEOUT_MS: Final = 5_000  # Longest that a clean stop waits for the controller to move leadership away.
 METADATA_TIMEOUT_MS: Final = 2**31  # Without a quorum a broker waits.
@@ -214,14 +214,14 @@ class BrokerRole:
         self.verifier = TransactionVerifier(settings, metadata, environment.clock, self._verifications)
 
     async def _archive_report(self) -> ArchiveReport:
-        from raftlog.broker.tiering.report import report
+        from raftlog.broker.archive.report import report
 
         assert self.tiering is not None
         return await in_slices(report(self.tiering))
 
     async def _moment_step(self, access: Access | None, context: RequestContext, name: str) -> list[str]:
         """Answer the broker that records a moment. Raises ApiError."""
-        from raftlog.core.tiering.moment_steps import Question
+        from raftlog.core.archive.moment_steps import Question
 
         assert self.tiering is not None
         if access is not None:
@@ -233,7 +233,7 @@ class BrokerRole:
         return (await self.tiering.recorder.answer(question)).encode()
 
     def _tiering(self) -> Tiering:
-        from raftlog.broker.tiering.tiering import Tiering  # A broker without an archive saves the time and the memory.
+        from raftlog.broker.archive.manager import Tiering  # A broker without an archive saves the time and the memory.
 
         tiering = Tiering(
             self._environment,

@@ -17,7 +17,7 @@ from raftlog.core.metadata.records import RESOURCE_BROKER
 from raftlog.core.security import scram
 from raftlog.protocol.acls import WILDCARD, Operation, PatternType, Permission, ResourceType
 from raftlog.quorum.disk.snapshots import write_bootstrap_checkpoint
-from raftlog.storage.files import OsFiles
+from raftlog.storage.disk.files import OsFiles
 
 RIGHTS_OF_PROGRAMS: Final = (
     (ResourceType.TOPIC, Operation.CREATE),

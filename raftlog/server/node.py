@@ -33,10 +33,10 @@ from raftlog.server.controller_role import ControllerRole
 from raftlog.server.dispatch.quotas import QuotaMeter
 from raftlog.server.metrics.endpoint import MetricsServer
 from raftlog.server.metrics.loop_watch import LoopWatch
-from raftlog.storage import checkpoints, inventory
-from raftlog.storage.file_damage import DamagedFile
-from raftlog.storage.identity_files import heal_identity
 from raftlog.storage.manager import LogManager
+from raftlog.storage.side_files import checkpoints, inventory
+from raftlog.storage.side_files.file_damage import DamagedFile
+from raftlog.storage.side_files.identity_files import heal_identity
 
 UPLOADS_TIMEOUT_MS: Final = 2_500  # For the last uploads to the archive, which give up by themselves before that.
 SAVE_TIME_TIMEOUT_MS: Final = 1_000  # Without the file, the next start may only delay deletion by age.

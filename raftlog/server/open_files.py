@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import Final
 
 from raftlog.network.connection_budget import ConnectionBudget
-from raftlog.storage.file_ranges import loans_max
-from raftlog.storage.handles import open_files_max
-from raftlog.storage.spare_descriptors import SPARE
+from raftlog.storage.disk.file_ranges import loans_max
+from raftlog.storage.disk.handles import open_files_max
+from raftlog.storage.disk.spare_descriptors import SPARE
 from raftlog.system import descriptors
 
 # For the metadata log, syncs in threads, the spare descriptors, and connections that the node opens.

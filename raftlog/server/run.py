@@ -191,7 +191,7 @@ async def _serve(settings: Settings, cluster_id: str | None, service: ServiceOpt
     from raftlog.network.listener import OsNetwork
     from raftlog.server.node import Node
     from raftlog.server.open_files import reserve_descriptors
-    from raftlog.storage.files import OsFiles
+    from raftlog.storage.disk.files import OsFiles
 
     gc.freeze()
     gc.enable()

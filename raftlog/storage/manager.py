@@ -25,11 +25,11 @@ from raftlog.ids import (
     TopicId,
     TopicPartition,
 )
-from raftlog.storage import inventory
-from raftlog.storage.directory import LogDirectory
-from raftlog.storage.handles import OpenFiles
-from raftlog.storage.log import Log
-from raftlog.storage.standing import Standing
+from raftlog.storage.directories.directory import LogDirectory
+from raftlog.storage.directories.log_trust import Standing
+from raftlog.storage.disk.handles import OpenFiles
+from raftlog.storage.log.log import Log
+from raftlog.storage.side_files import inventory
 
 logger = logging.getLogger(__name__)
 
@@ -183,7 +183,7 @@ class LogManager:
         raise KafkaStorageError("all log directories failed")
 
     def is_vacant(self, name: TopicPartition) -> bool:
-        """False while the directory of a former log with this name waits to be renamed. See departures.py."""
+        """False while the directory of a former log with this name waits to be renamed. See deferred_renames.py."""
         return not any(directory.departures.is_in_the_way(name) for directory in self.directories)
 
     def rival_of(self, name: TopicPartition) -> TopicPartition | None:

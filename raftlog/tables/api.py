@@ -18,11 +18,11 @@ from raftlog.client.errors import ClientError, InvalidArgument, NotFound
 from raftlog.client.session import BOOTSTRAP_DEFAULT, TIMEOUT_S_DEFAULT
 from raftlog.extras import require
 from raftlog.records.admin import Produced, as_client_errors
-from raftlog.records.ignored_properties import warn_for_reader
-from raftlog.records.partitioners import choose_partitioner, named_partitioner
-from raftlog.records.placement import Placement
-from raftlog.records.reader import Events
-from raftlog.records.registry_access import LOCAL
+from raftlog.records.reading.reader import Events
+from raftlog.records.schemas.registry_access import LOCAL
+from raftlog.records.sending.ignored_properties import warn_for_reader
+from raftlog.records.sending.partitioners import choose_partitioner, named_partitioner
+from raftlog.records.sending.placement import Placement
 from raftlog.text.shell import shell_command
 
 from . import DERIVE, SAMPLE_DEFAULT

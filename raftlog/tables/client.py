@@ -18,8 +18,8 @@ from raftlog.client.wire import ALLOW
 from raftlog.codes import ApiKey, Code
 from raftlog.ids import NO_UUID, TopicPartition
 from raftlog.records.admin import RecordAdmin, as_client_errors
-from raftlog.records.reader import Events
-from raftlog.records.registry_access import FROM_PROPERTIES, LOCAL, PREFIX, HiddenRegistry
+from raftlog.records.reading.reader import Events
+from raftlog.records.schemas.registry_access import FROM_PROPERTIES, LOCAL, PREFIX, HiddenRegistry
 
 from . import SAMPLE_DEFAULT
 from .declared import Wanted, option_for_keys
@@ -28,7 +28,7 @@ from .scan import Offsets, Scanner, Topic
 from .table import TopicTable
 
 if TYPE_CHECKING:
-    from raftlog.records.registry import SchemaRegistry
+    from raftlog.records.schemas.registry import SchemaRegistry
 
 SCHEMAS_TOPIC: Final = "_schemas"
 NO_REGISTRY: Final = "none"

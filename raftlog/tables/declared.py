@@ -11,9 +11,9 @@ import pyarrow as pa
 from pyarrow import types
 
 from raftlog.client.errors import InvalidArgument
-from raftlog.records.codec import Schema, format_of
-from raftlog.records.declared_types import FORMS, SUBJECT, ColumnType, Declaration, Place, parse_declaration, parse_place, parse_type
 from raftlog.records.formats.problems import Mismatch
+from raftlog.records.schemas.codec import Schema, format_of
+from raftlog.records.schemas.declared_types import FORMS, SUBJECT, ColumnType, Declaration, Place, parse_declaration, parse_place, parse_type
 from raftlog.text.shell import shell_command
 
 from .columns import KEY, OF_RECORD
@@ -23,7 +23,7 @@ from .origin import shape_of
 from .sql_uses import TableUses, name_in_query
 
 if TYPE_CHECKING:
-    from raftlog.records.registry import SchemaRegistry
+    from raftlog.records.schemas.registry import SchemaRegistry
 
 SIMPLE: Final = {
     "boolean": pa.bool_(),

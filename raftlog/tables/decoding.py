@@ -11,9 +11,9 @@ from typing import Any, Final, NamedTuple, TypeAlias
 import numpy as np
 import pyarrow as pa
 
-from raftlog.records.codec import SchemaId, Unconvertible
 from raftlog.records.formats.problems import BeyondLimit, Mismatch, is_not
 from raftlog.records.formats.values import parsed
+from raftlog.records.schemas.codec import SchemaId, Unconvertible
 
 from .cursor import Cursor, as_text
 from .formats.json_values import FastObjects, json_shape

@@ -14,7 +14,7 @@ import pyarrow as pa
 from pyarrow import types
 
 from raftlog.client.errors import InvalidArgument
-from raftlog.records.codec import Schema
+from raftlog.records.schemas.codec import Schema
 
 from .columns import OF_RECORD
 from .decoding import kind_of

@@ -9,7 +9,7 @@ from collections.abc import Collection, Iterator
 from difflib import get_close_matches
 from typing import Final, NamedTuple
 
-from raftlog.records.declared_types import Place, text_of_place
+from raftlog.records.schemas.declared_types import Place, text_of_place
 
 from .formats.places import parts_of, type_at
 from .formats.types import Type

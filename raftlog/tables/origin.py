@@ -13,7 +13,9 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from pyarrow import types
 
-from raftlog.records.codec import (
+from raftlog.records.formats.problems import BeyondLimit, Mismatch
+from raftlog.records.formats.values import parsed
+from raftlog.records.schemas.codec import (
     ID_SIZES,
     Codec,
     Format,
@@ -27,8 +29,6 @@ from raftlog.records.codec import (
     header_of,
     prefix_of,
 )
-from raftlog.records.formats.problems import BeyondLimit, Mismatch
-from raftlog.records.formats.values import parsed
 
 from .cursor import Cursor
 from .formats.shapes import Shape

@@ -10,7 +10,7 @@ import pyarrow as pa
 from pyarrow import types
 
 from raftlog.client.errors import InvalidArgument
-from raftlog.records.text import Headers
+from raftlog.records.text.lines import Headers
 
 from .columns import HEADERS, PARTITION, RAW_KEY, RAW_VALUE, TIMESTAMP, TOMBSTONE
 from .formats.types import PER_SECOND, Type

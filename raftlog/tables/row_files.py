@@ -11,10 +11,10 @@ import pyarrow as pa
 from pyarrow import types
 
 from raftlog.client.errors import ClientError
-from raftlog.records.codec import Schema
 from raftlog.records.formats.avro_container import Container
 from raftlog.records.formats.avro_unions import Types
 from raftlog.records.formats.values import json_of, parsed
+from raftlog.records.schemas.codec import Schema
 from raftlog.registry.formats.avro_types import AvroType
 from raftlog.text.file_kinds import ARROW, AVRO
 

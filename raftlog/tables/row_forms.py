@@ -9,14 +9,14 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from raftlog.client.errors import InvalidArgument
-from raftlog.records.codec import Part, SchemaId, Unconvertible
+from raftlog.records.schemas.codec import Part, SchemaId, Unconvertible
 
 from .absent_fields import Cell, as_absent, with_defaults, without_later_fields
 from .decoding import kind_of
 from .targets import Target, Texts
 
 if TYPE_CHECKING:
-    from raftlog.records.registry import SchemaRegistry
+    from raftlog.records.schemas.registry import SchemaRegistry
 
 
 class Version(NamedTuple):

@@ -12,12 +12,12 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from msgspec import Raw
 
-from raftlog.records.codec import Part, SchemaId, Unconvertible
-from raftlog.records.conversion import subject_of
-from raftlog.records.declared_types import Place, text_of_place
 from raftlog.records.formats.problems import BeyondLimit, Mismatch
 from raftlog.records.formats.values import parsed
-from raftlog.records.registry_access import HiddenRegistry
+from raftlog.records.schemas.codec import Part, SchemaId, Unconvertible
+from raftlog.records.schemas.conversion import subject_of
+from raftlog.records.schemas.declared_types import Place, text_of_place
+from raftlog.records.schemas.registry_access import HiddenRegistry
 
 from .cursor import as_text
 from .declared import Declared
@@ -35,7 +35,7 @@ from .scan import ROWS_MAX, Offsets, Scanner, count_of
 from .sql_uses import name_in_query
 
 if TYPE_CHECKING:
-    from raftlog.records.registry import SchemaRegistry
+    from raftlog.records.schemas.registry import SchemaRegistry
 
 PARTITIONS_MAX: Final = 16  # A sample that does not cover the topic comes from the largest partitions.
 BYTES_PER_RECORD: Final = 10_000  # A sample of larger records has fewer of them.

@@ -12,9 +12,9 @@ import pyarrow.compute as pc
 
 from raftlog.client.session import Session
 from raftlog.ids import NO_LEADER_EPOCH, TopicId, TopicPartition
-from raftlog.records.reader import READ_COMMITTED, Events, Reader
-from raftlog.records.text import Consumed
-from raftlog.records.unpacking import Batches, Packed
+from raftlog.records.fetching.unpacking import Batches, Packed
+from raftlog.records.reading.reader import READ_COMMITTED, Events, Reader
+from raftlog.records.text.lines import Consumed
 
 from .unpacking import unpack
 

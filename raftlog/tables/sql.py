@@ -22,7 +22,7 @@ import pyarrow.dataset as ds
 
 from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.client.progress import OnProgress
-from raftlog.records.reader import Events
+from raftlog.records.reading.reader import Events
 
 from . import SAMPLE_DEFAULT, sql_text
 from .client import TableClient

@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple
 from raftlog.client.errors import InvalidArgument, file_error
 from raftlog.records.formats.problems import quoted
 from raftlog.records.formats.values import NULL_WORDS
-from raftlog.records.input import lines_from, opened
+from raftlog.records.text.input import lines_from, opened
 from raftlog.text.decoding import NotText
 from raftlog.text.display import counted
 from raftlog.text.table_layout import Options, TableProblem

@@ -19,7 +19,7 @@ import pyarrow.compute as pc
 from pyarrow import types
 
 from raftlog.client.errors import ClientError
-from raftlog.records.declared_types import ITEM, Place, text_of_place
+from raftlog.records.schemas.declared_types import ITEM, Place, text_of_place
 
 from .columns import KEY, OF_RECORD, OFFSET, PARTITION
 from .formats.places import simple_types, values_at

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from pathlib import PurePath
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from raftlog.records.declared_types import ITEM, Place
+from raftlog.records.schemas.declared_types import ITEM, Place
 
 from .formats.simple_values import PLAIN_NUMBER
 

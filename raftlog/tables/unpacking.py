@@ -10,8 +10,8 @@ import pyarrow as pa
 
 from raftlog.errors import RaftlogError
 from raftlog.protocol.batches import LOG_APPEND_TIME, read_varint
-from raftlog.records.text import Consumed
-from raftlog.records.unpacking import Packed, headers_at
+from raftlog.records.fetching.unpacking import Packed, headers_at
+from raftlog.records.text.lines import Consumed
 
 from .columns import HEADERS_TYPE
 from .cursor import Cursor

@@ -13,9 +13,9 @@ import pyarrow as pa
 from pyarrow import types
 
 from raftlog.client.errors import ClientError, InvalidArgument
-from raftlog.records.codec import Part, Schema, SchemaId
-from raftlog.records.reader import Events
-from raftlog.records.text import ANY_PARTITION, NOW, Record, Refuse
+from raftlog.records.reading.reader import Events
+from raftlog.records.schemas.codec import Part, Schema, SchemaId
+from raftlog.records.text.lines import ANY_PARTITION, NOW, Record, Refuse
 
 from .columns import KEY, OF_RECORD, PARTITION, RAW_VALUE, TIMESTAMP, TOMBSTONE
 from .decoding import kind_of
@@ -27,7 +27,7 @@ from .row_forms import RowForms, Versions
 from .targets import Target, Texts
 
 if TYPE_CHECKING:
-    from raftlog.records.registry import SchemaRegistry
+    from raftlog.records.schemas.registry import SchemaRegistry
 
 ROWS_PER_STEP: Final = 4096  # Only so many rows are Python objects at a time.
 EXTENSIONS: Final = ("arrow.json", "arrow.uuid")  # The stored values of other extension types may mean anything.

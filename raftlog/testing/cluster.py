@@ -19,7 +19,7 @@ from raftlog.config.types import text_of
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.ids import NO_NODE, NodeId, Offset, TopicPartition, format_uuid
 from raftlog.server.node import Node
-from raftlog.storage.files import OsFiles
+from raftlog.storage.disk.files import OsFiles
 from raftlog.system import descriptors
 from raftlog.testing import report, resetting
 from raftlog.testing.clock import ClusterClock

@@ -18,7 +18,7 @@ from raftlog.ids import NodeId
 from raftlog.server.node import Node
 from raftlog.testing.clock import AdvancedClock, date_new_records
 from raftlog.testing.faults.faults import Faults
-from raftlog.testing.host.mortal import MortalEnvironment
+from raftlog.testing.host.crashable_node import MortalEnvironment
 from raftlog.testing.host.ports import HOST, ReservedPorts
 from raftlog.text.lists import join_list
 

@@ -33,7 +33,7 @@ from raftlog.core.metadata.features import SUPPORTED_FEATURES, bootstrap_records
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.core.metadata.replay import apply_batch
 from raftlog.ids import GROUP_METADATA_TOPIC, METADATA_TOPIC, TRANSACTION_STATE_TOPIC, TopicId, TopicPartition
-from raftlog.local.node_files import DATA_DIRECTORY
+from raftlog.local.files.node_files import DATA_DIRECTORY
 from raftlog.protocol.batches import Record, encode_batch, iterate_headers, iterate_records, parse_header
 from raftlog.quorum.disk.journal import KIND_NO_OP, Journal, propose_command
 from raftlog.quorum.disk.snapshots import SUFFIX, encode_snapshot
@@ -41,11 +41,11 @@ from raftlog.quorum.own_snapshots import EARLY_BYTES_MIN
 from raftlog.quorum.states import SnapshotId
 from raftlog.quorum.voter_set import VoterSet
 from raftlog.slices import at_once
-from raftlog.storage import checkpoints
-from raftlog.storage.files import OsFiles
-from raftlog.storage.indexes import OffsetIndex, TimeIndex
-from raftlog.storage.producer_snapshots import SNAPSHOT_SUFFIX
-from raftlog.storage.segment_files import INDEX_SUFFIX, LOG_SUFFIX, TIME_INDEX_SUFFIX, file_name
+from raftlog.storage.disk.files import OsFiles
+from raftlog.storage.log.producer_snapshots import SNAPSHOT_SUFFIX
+from raftlog.storage.segments.indexes import OffsetIndex, TimeIndex
+from raftlog.storage.segments.segment_files import INDEX_SUFFIX, LOG_SUFFIX, TIME_INDEX_SUFFIX, file_name
+from raftlog.storage.side_files import checkpoints
 
 TOPIC: Final = "events"
 TOPIC_IDS: Final = {TOPIC: TopicId(int=2**96 + 1), GROUP_METADATA_TOPIC: TopicId(int=2**96 + 2), TRANSACTION_STATE_TOPIC: TopicId(int=2**96 + 3)}

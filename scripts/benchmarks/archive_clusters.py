@@ -21,7 +21,7 @@ from benchmarks.holds import LOGGED_MS_MIN, Holds
 from benchmarks.load import error_at, produce_frame
 from benchmarks.measures import Measure
 from raftlog.client.errors import ClientError
-from raftlog.local.node_files import DATA_DIRECTORY
+from raftlog.local.files.node_files import DATA_DIRECTORY
 from raftlog.protocol.batches import Record, encode_batch
 
 RECORD_BYTES: Final = 1000

@@ -17,11 +17,11 @@ from benchmarks.holds import Holds, WatchedCluster
 from benchmarks.measures import MEBIBYTE
 from benchmarks.shared import pids_of
 from raftlog.client.errors import ClientError
-from raftlog.core.tiering import records
-from raftlog.core.tiering.catalog import SNAPSHOT_FILE, SNAPSHOT_KEY
-from raftlog.core.tiering.segments import RemoteName, RemoteSegment, SegmentState
+from raftlog.core.archive import records
+from raftlog.core.archive.catalog import SNAPSHOT_FILE, SNAPSHOT_KEY
+from raftlog.core.archive.segments import RemoteName, RemoteSegment, SegmentState
 from raftlog.ids import REMOTE_METADATA_TOPIC, parse_uuid
-from raftlog.local.node_files import DATA_DIRECTORY
+from raftlog.local.files.node_files import DATA_DIRECTORY
 from raftlog.protocol.batches import Record, encode_batch
 
 TOPIC: Final = "orders"

@@ -34,7 +34,7 @@ from benchmarks.measures import MEBIBYTE
 from benchmarks.reading import FETCH_BYTES, connect, fetch, fetch_frame
 from benchmarks.shared import pids_of
 from raftlog.client.errors import ClientError
-from raftlog.local.node_files import DATA_DIRECTORY, edit_properties
+from raftlog.local.files.node_files import DATA_DIRECTORY, edit_properties
 from raftlog.local.ports import free_ports
 
 DELAY_S: Final = 0.05

@@ -20,7 +20,7 @@ from benchmarks.measures import MEBIBYTE, Measure
 from benchmarks.simulated_brokers import Fleet, until
 from raftlog.client.errors import ClientError
 from raftlog.errors import RaftlogError
-from raftlog.local.node_files import DATA_DIRECTORY, found_cluster_id, node_settings, read_properties
+from raftlog.local.files.node_files import DATA_DIRECTORY, found_cluster_id, node_settings, read_properties
 from raftlog.local.ports import free_ports
 from raftlog.local.processes import kill_processes, start_process
 from raftlog.server.run import GC_THRESHOLDS

@@ -40,7 +40,7 @@ from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
 from raftlog.client.session import Session
 from raftlog.ids import TopicPartition
-from raftlog.local.node_files import DATA_DIRECTORY, found_cluster_id, read_properties
+from raftlog.local.files.node_files import DATA_DIRECTORY, found_cluster_id, read_properties
 from raftlog.local.ports import free_ports
 from raftlog.local.processes import stop_processes
 

@@ -22,7 +22,7 @@ from benchmarks.measures import Measure
 from raftlog import Admin
 from raftlog.client.errors import ClientError
 from raftlog.ids import new_kafka_id
-from raftlog.local.new_node import prepare_node
+from raftlog.local.nodes.new_node import prepare_node
 from raftlog.local.ports import free_ports
 from raftlog.local.processes import raftlog_command, start_process, stop_processes
 from raftlog.system.processes import Process

@@ -19,8 +19,8 @@ from benchmarks.measures import MEBIBYTE, Measure
 from benchmarks.shared import SECURE_LISTENER, pids_of, shared_clusters
 from raftlog.client.login import ClientLogin
 from raftlog.client.wire import WireClient
-from raftlog.local.node_files import AUTHORITY_FILE, listeners_of
-from raftlog.local.protection import MECHANISM
+from raftlog.local.files.node_files import AUTHORITY_FILE, listeners_of
+from raftlog.local.security.protection import MECHANISM
 
 TOPIC: Final = "bulk"
 USER: Final = "anna"

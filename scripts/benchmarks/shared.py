@@ -9,11 +9,11 @@ from typing import Final
 from clusters.local_cluster import HOST, LocalCluster, wait_until
 
 from benchmarks.client import SAMPLE_TIMEOUT_S, admin_of
-from raftlog.local.authority import Authority
-from raftlog.local.node_files import AUTHORITY_FILE, CERTIFICATE_FILE, edit_properties, read_properties
+from raftlog.local.files.node_files import AUTHORITY_FILE, CERTIFICATE_FILE, edit_properties, read_properties
 from raftlog.local.ports import free_ports
 from raftlog.local.processes import kill_processes
-from raftlog.local.protection import JAAS, MECHANISM
+from raftlog.local.security.authority import Authority
+from raftlog.local.security.protection import JAAS, MECHANISM
 
 SETTINGS: Final = {
     "log.segment.delete.delay.ms": "2000",  # By default, the records of a workload would be written to the disk during the next ones.

@@ -34,7 +34,7 @@ from raftlog.protocol.apis import ApiKey
 from raftlog.protocol.batches import iterate_batches
 from raftlog.quorum.membership.controllers import Controllers
 from raftlog.server.features import NODE_FEATURES
-from raftlog.storage.files import OsFiles
+from raftlog.storage.disk.files import OsFiles
 
 TIMEOUT_MS: Final = 120_000
 POLL_S: Final = 0.01

@@ -27,8 +27,8 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 from benchmarks.client import CLIENT_ID, PRODUCE, PRODUCE_VERSION, SAMPLE_TIMEOUT_S, TIMEOUT_MS, admin_of, one_record
 from benchmarks.sizing_formula import Measured, Needs, Workload
 from raftlog.client.errors import ClientError
-from raftlog.local.authority import Authority
 from raftlog.local.ports import free_ports
+from raftlog.local.security.authority import Authority
 from raftlog.protocol.messages import encode_request
 
 SETTLE_S: Final = 0.5  # Between the first records and the measurement.

@@ -16,12 +16,12 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from raftlog.testing.simulation.shrink import shrink
+from tests.simulation.cluster.archive import run as tiering
 from tests.simulation.cluster.mutants import MUTANTS, SEEDS_MAX, Caught, hunt
 from tests.simulation.cluster.operating import run as operating
 from tests.simulation.cluster.operating.plans import OperatorPlan
 from tests.simulation.cluster.plans import FAULTS_UNTIL_S
 from tests.simulation.cluster.simulate import Outcome, explain, run_plan, simulate
-from tests.simulation.cluster.tiering import run as tiering
 
 PROBLEMS_SHOWN_MAX = 10
 

@@ -13,7 +13,7 @@ from raftlog.config.loading import load
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.datadir import plugin_settings
 from raftlog.datadir.migration import OWN_SETTINGS
-from raftlog.local.node_files import write_properties
+from raftlog.local.files.node_files import write_properties
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests" / "conformance"))

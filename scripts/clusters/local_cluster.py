@@ -24,7 +24,7 @@ from raftlog.admin.queries.quorum import describe_quorum
 from raftlog.client.errors import ClientError
 from raftlog.client.wire import WireClient
 from raftlog.ids import new_kafka_id
-from raftlog.local.node_files import CONFIG_FILE, DATA_DIRECTORY, node_settings, prepare_data_directory, write_properties
+from raftlog.local.files.node_files import CONFIG_FILE, DATA_DIRECTORY, node_settings, prepare_data_directory, write_properties
 from raftlog.local.ports import free_ports
 from raftlog.local.processes import is_running, kill_processes, raftlog_command, start_process, stop_processes
 

@@ -6,7 +6,7 @@ import re
 import tempfile
 
 from manual.markdown import table
-from raftlog.local.prometheus import ALERTS
+from raftlog.local.monitoring.prometheus import ALERTS
 from raftlog.server.metrics.families import families
 from raftlog.slices import at_once
 from raftlog.testing import Cluster

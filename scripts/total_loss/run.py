@@ -23,9 +23,9 @@ from confluent_kafka import KafkaException, Producer
 from raftlog import Admin, ClientError
 from raftlog.local.ports import free_ports
 from raftlog.local.processes import kill_processes, raftlog_command, start_process, stop_processes
-from raftlog.storage.archived_cluster import read_state
-from raftlog.storage.archived_copies import read_progress
-from raftlog.storage.archived_moments import list_moments
+from raftlog.storage.archive.archived_backups import read_progress
+from raftlog.storage.archive.archived_cluster import read_state
+from raftlog.storage.archive.archived_moments import list_moments
 from raftlog.storage.stores.opening import open_url
 from total_loss.clients import PARTITION_COUNT, TIMEOUT_S, TOPICS, TRANSACTIONAL_IDS, ask_registry, now_ms
 from total_loss.compare import Comparison, Event, read_all

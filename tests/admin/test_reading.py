@@ -22,9 +22,11 @@ from raftlog.client.session import Session
 from raftlog.codes import ApiKey
 from raftlog.ids import TopicPartition
 from raftlog.protocol import batches
-from raftlog.records import fetcher, membership, reader, share_fetcher, share_reader, unpacking
-from raftlog.records.reader import Events, Reader, Selection
+from raftlog.records.fetching import fetcher, unpacking
+from raftlog.records.reading import membership, reader
+from raftlog.records.reading.reader import Events, Reader, Selection
 from raftlog.records.record import Record
+from raftlog.records.share_groups import share_fetcher, share_reader
 from raftlog.testing import Cluster
 
 LARGE_BYTES = 1_000_000

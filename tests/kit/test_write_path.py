@@ -10,7 +10,7 @@ from aiokafka import AIOKafkaProducer
 from confluent_kafka import Producer
 
 from raftlog.protocol.apis import ApiKey
-from raftlog.server.apis.produce_repeated import RepeatedProduce
+from raftlog.server.apis.produce_fast_path import RepeatedProduce
 from raftlog.testing import Cluster, Run, simulate
 from raftlog.testing.simulation import changes, program_run
 from raftlog.testing.transcripts.recording import Exchange, Recorder

@@ -6,11 +6,11 @@ from pathlib import Path
 
 import pytest
 
-from raftlog.core.tiering import owners, records
-from raftlog.core.tiering.catalog import SNAPSHOT_KEY, Catalog
-from raftlog.core.tiering.envelope import unpack
+from raftlog.core.archive import owners, records
+from raftlog.core.archive.catalog import SNAPSHOT_KEY, Catalog
+from raftlog.core.archive.envelope import unpack
 from raftlog.local.ports import free_ports
-from raftlog.local.restore import RestoreOptions, moments_of, restore_cluster
+from raftlog.restore.procedure import RestoreOptions, moments_of, restore_cluster
 from raftlog.slices import at_once
 from raftlog.text.display import iso_time
 from tests.in_process import run_here

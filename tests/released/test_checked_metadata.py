@@ -5,8 +5,8 @@ from pathlib import Path
 
 from raftlog.quorum.repair.survey import survey
 from raftlog.slices import at_once
-from raftlog.storage.files import OsFiles
-from raftlog.storage.identity_files import heal_identity
+from raftlog.storage.disk.files import OsFiles
+from raftlog.storage.side_files.identity_files import heal_identity
 
 SAMPLE = Path(__file__).with_name("checked-metadata-1")
 

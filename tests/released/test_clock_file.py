@@ -3,7 +3,7 @@
 from pathlib import Path
 
 from raftlog.server.clock.saved_time import SavedTime, read_saved_time
-from raftlog.storage.files import OsFiles
+from raftlog.storage.disk.files import OsFiles
 
 
 def test_the_time_of_the_last_run():

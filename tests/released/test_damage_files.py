@@ -12,9 +12,9 @@ from raftlog.broker.repair.history import read_history
 from raftlog.datadir.dump import Choice, dump
 from raftlog.errors import RecordsDamaged
 from raftlog.ids import TopicPartition
-from raftlog.storage import checkpoints
-from raftlog.storage.files import OsFiles
-from raftlog.storage.segment_checksums import Layout
+from raftlog.storage.disk.files import OsFiles
+from raftlog.storage.segments.segment_checksums import Layout
+from raftlog.storage.side_files import checkpoints
 from tests.unit.storage.storage_helpers import open_log, read_all
 
 SAMPLE = Path(__file__).with_name("damage-1")

@@ -4,11 +4,11 @@ import uuid
 from pathlib import Path
 
 from raftlog.ids import TopicPartition
-from raftlog.local.last_start import read_last_start
+from raftlog.local.up.last_start import read_last_start
 from raftlog.quorum.repair.recovered import Recovery
-from raftlog.storage import checkpoints, inventory
-from raftlog.storage.files import OsFiles
-from raftlog.storage.segment_counts import COUNTS
+from raftlog.storage.directories.segment_counts import COUNTS
+from raftlog.storage.disk.files import OsFiles
+from raftlog.storage.side_files import checkpoints, inventory
 
 SAMPLES = Path(__file__).with_name("side-files-1")
 

@@ -13,7 +13,7 @@ import pyarrow as pa
 import pytest
 from pyiceberg.catalog.sql import SqlCatalog
 
-from raftlog.records.codec import Schema
+from raftlog.records.schemas.codec import Schema
 from raftlog.tables.sinks.delta import DeltaStore
 from raftlog.tables.sinks.iceberg import IcebergStore
 from raftlog.tables.sinks.layout import Fields, Layout

@@ -10,8 +10,8 @@ import pytest
 
 from raftlog.errors import StorageError
 from raftlog.ids import TopicPartition
-from raftlog.storage import checkpoints
-from raftlog.storage.files import OsFiles
+from raftlog.storage.disk.files import OsFiles
+from raftlog.storage.side_files import checkpoints
 
 SAMPLES = Path(__file__).with_name("tagged-checkpoints-1")
 EPOCHS = SAMPLES / "orders-0" / checkpoints.LEADER_EPOCHS

@@ -9,14 +9,14 @@ from unittest import mock
 import pytest
 from msgspec.structs import replace
 
-from raftlog.core.tiering.owners import Link, Token, may_take_back, refusal
+from raftlog.core.archive.owners import Link, Token, may_take_back, refusal
 from raftlog.doctor.checks.archive import check_archive
 from raftlog.protocol.archive_questions import NOW, OWNER, TAKE_LOSSES, Answer
-from raftlog.storage.archived_cluster import add_link, take_over
+from raftlog.storage.archive.archived_cluster import add_link, take_over
 from raftlog.testing.simulation import virtual_time
 from raftlog.testing.simulation.memory_store import MemoryStore, StoreFault
 from tests.simulation.cluster import transactional
-from tests.simulation.cluster.tiering.scenes import TOPIC, Scene, on_stage
+from tests.simulation.cluster.archive.scenes import TOPIC, Scene, on_stage
 from tests.simulation.test_archive_figure import facts, figure_ms, until_archived
 from tests.simulation.test_archive_histories import BOTH_KINDS, SETTLED_S, run_from, saved
 

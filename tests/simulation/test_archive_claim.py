@@ -10,17 +10,17 @@ from uuid import UUID
 
 import pytest
 
-from raftlog.broker.tiering.claim import Refused
-from raftlog.broker.tiering.renewals import LINKS_KEPT
-from raftlog.broker.tiering.tiering import Tiering
+from raftlog.broker.archive.claim import Refused
+from raftlog.broker.archive.manager import Tiering
+from raftlog.broker.archive.renewals import LINKS_KEPT
+from raftlog.core.archive.objects import topic_folder
+from raftlog.core.archive.owners import link_key, tokens_of
+from raftlog.core.archive.state import DeletedTopic, Head, Stamp, encode_note
 from raftlog.core.metadata.records import RESOURCE_BROKER
-from raftlog.core.tiering.objects import topic_folder
-from raftlog.core.tiering.owners import link_key, tokens_of
-from raftlog.core.tiering.state import DeletedTopic, Head, Stamp, encode_note
 from raftlog.errors import StoreError
 from raftlog.protocol.apis import ApiKey
 from raftlog.slices import at_once
-from raftlog.storage.archived_cluster import link_numbers, read_deleted, read_owner, read_state, state_keys
+from raftlog.storage.archive.archived_cluster import link_numbers, read_deleted, read_owner, read_state, state_keys
 from raftlog.testing.simulation import virtual_time
 from raftlog.testing.simulation.cluster import SimulatedCluster
 from raftlog.testing.simulation.memory_store import StoreFault

@@ -12,24 +12,24 @@ from unittest import mock
 import pytest
 from msgspec.structs import replace
 
-from raftlog.broker.tiering import snapshots, unexpected
-from raftlog.broker.tiering.report import report
+from raftlog.broker.archive import snapshots, unexpected
+from raftlog.broker.archive.report import report
 from raftlog.client.errors import InvalidArgument
-from raftlog.core.tiering import state
-from raftlog.core.tiering.catalog import Catalog
-from raftlog.core.tiering.copies import COPIES, HEAD, Head
-from raftlog.core.tiering.envelope import pack, seal, unpack
-from raftlog.core.tiering.objects import MANIFEST
-from raftlog.core.tiering.progress import PROGRESS, Progress
-from raftlog.core.tiering.state import DELETED, STATES
+from raftlog.core.archive import state
+from raftlog.core.archive.backups import COPIES, HEAD, Head
+from raftlog.core.archive.catalog import Catalog
+from raftlog.core.archive.envelope import pack, seal, unpack
+from raftlog.core.archive.objects import MANIFEST
+from raftlog.core.archive.progress import PROGRESS, Progress
+from raftlog.core.archive.state import DELETED, STATES
 from raftlog.errors import ObjectDamaged, StoreError
 from raftlog.protocol.archive_report import UNEXPECTED
 from raftlog.protocol.messages import ApiKey
 from raftlog.slices import at_once
-from raftlog.storage.archived_cluster import note_keys
+from raftlog.storage.archive.archived_cluster import note_keys
 from raftlog.storage.stores.limits import FIRST_BYTES, get_limited
 from raftlog.testing.simulation.memory_store import StoreFault
-from tests.simulation.cluster.tiering.scenes import TOPIC, Scene, on_stage
+from tests.simulation.cluster.archive.scenes import TOPIC, Scene, on_stage
 from tests.simulation.test_archived_copies import INTERVAL_S, put
 from tests.simulation.test_restore_plans import surveyed
 
@@ -118,7 +118,7 @@ async def test_a_purge_that_fails_holds_up_no_other(scene: Scene) -> None:
     keys = await note_keys(scene.store.client())
     failing = [each.hex for each in list(keys)[:5]]
     scene.store.set_fault(StoreFault.DOWN, only=lambda method, key: method == "put" and key.endswith(tuple(failing)))
-    with mock.patch("raftlog.broker.tiering.deleted_topics.note_keys", return_value=keys):  # The one that works comes last.
+    with mock.patch("raftlog.broker.archive.deleted_topics.note_keys", return_value=keys):  # The one that works comes last.
         await scene.until(lambda: sum(key.startswith(DELETED) for key in scene.store.objects) == 5 and scene.tiering(1).archive.problems)
 
 
@@ -139,7 +139,7 @@ async def test_an_unexpected_error_is_shown_and_logged_once(scene: Scene, target
         return [each for each in at_once(report(scene.tiering())).problems if each.kind == UNEXPECTED]
 
     await scene.create()
-    with mock.patch(f"raftlog.broker.tiering.{target}", side_effect=KeyError("bug")) as broken:
+    with mock.patch(f"raftlog.broker.archive.{target}", side_effect=KeyError("bug")) as broken:
         await scene.write(1)
         await add_topic(scene, "plain")
         await scene.until(lambda: broken.call_count > 10)

@@ -9,19 +9,19 @@ from unittest import mock
 import pytest
 from msgspec.structs import replace
 
-from raftlog.broker.tiering.checks import CHECK_INTERVALS
-from raftlog.broker.tiering.history import History
-from raftlog.core.tiering.copies import COPIES, HEAD
-from raftlog.core.tiering.progress import PROGRESS
-from raftlog.core.tiering.records import SegmentUpdated
-from raftlog.core.tiering.segments import SegmentState
+from raftlog.broker.archive.checks import CHECK_INTERVALS
+from raftlog.broker.archive.history import History
+from raftlog.core.archive.backups import COPIES, HEAD
+from raftlog.core.archive.progress import PROGRESS
+from raftlog.core.archive.records import SegmentUpdated
+from raftlog.core.archive.segments import SegmentState
 from raftlog.errors import StoreError
 from raftlog.protocol.messages import ApiKey
 from raftlog.testing.simulation.memory_store import StoreFault
 from tests.seeds import seeds
-from tests.simulation.cluster.tiering import scenes
-from tests.simulation.cluster.tiering.scenes import TOPIC, Scene, on_stage
-from tests.simulation.cluster.tiering.switching import Switching
+from tests.simulation.cluster.archive import scenes
+from tests.simulation.cluster.archive.scenes import TOPIC, Scene, on_stage
+from tests.simulation.cluster.archive.switching import Switching
 from tests.simulation.test_archive_histories import PLAIN, SETTLED_S, backup_of, records_of, take
 from tests.simulation.test_archived_copies import GRACE_S, INTERVAL_S, keys, newest, until_copied
 

@@ -9,19 +9,19 @@ from unittest import mock
 
 import pytest
 
-from raftlog.broker.tiering import leaving
-from raftlog.broker.tiering.claim import keeper_of
-from raftlog.broker.tiering.renewals import CLAIMING
-from raftlog.broker.tiering.report import report, unarchived_ms
+from raftlog.broker.archive import shutdown_report
+from raftlog.broker.archive.claim import keeper_of
+from raftlog.broker.archive.renewals import CLAIMING
+from raftlog.broker.archive.report import report, unarchived_ms
 from raftlog.doctor.checks.archive import archive_notes, check_archive
 from raftlog.doctor.facts import Facts
 from raftlog.protocol.archive_report import LEFT_NOTHING
 from raftlog.protocol.messages import ApiKey
 from raftlog.slices import at_once
-from raftlog.storage.archived_cluster import read_state, take_over
+from raftlog.storage.archive.archived_cluster import read_state, take_over
 from raftlog.testing.simulation.memory_store import StoreFault
-from tests.simulation.cluster.tiering.backup import read_backup
-from tests.simulation.cluster.tiering.scenes import BROKER_CONFIGS, TOPIC, TOPIC_CONFIGS, Scene, on_stage
+from tests.simulation.cluster.archive.backup import read_backup
+from tests.simulation.cluster.archive.scenes import BROKER_CONFIGS, TOPIC, TOPIC_CONFIGS, Scene, on_stage
 from tests.simulation.test_archive_histories import backup_of, records_of
 
 BOTH_KINDS = pytest.mark.parametrize("configs", [{"remote_storage_enable": "false"}, {"local_retention_bytes": -2}], ids=["copied", "tiered"])
@@ -96,7 +96,7 @@ async def test_an_archive_that_refuses_the_cluster_is_not_up_to_date(scene: Scen
 
 async def last_words(scene: Scene, node_id: int = 1) -> str:
     """Stop a broker, and return what it says about the archive."""
-    with mock.patch.object(leaving, "logger") as logger:
+    with mock.patch.object(shutdown_report, "logger") as logger:
         await scene.cluster.stop(node_id)
     ((_, (text, *values), _),) = logger.method_calls
     return text % tuple(values)
@@ -174,7 +174,7 @@ async def test_a_change_that_a_cut_off_keeper_has_missed_is_written_or_warned_of
     resources = [{"resource_type": TOPIC_CONFIGS, "resource_name": TOPIC, "configs": [config]}]
     assert not (await scene.ask(port, ApiKey.INCREMENTAL_ALTER_CONFIGS, {"resources": resources})).responses[0].error_code
     await asyncio.sleep(wait_s)
-    with mock.patch.object(leaving, "logger") as logger:
+    with mock.patch.object(shutdown_report, "logger") as logger:
         await asyncio.gather(*map(cluster.stop, (1, 2, 3)))
     scene.store.set_fault(None)
     state = await read_state(scene.store.client(), notice=pytest.fail)

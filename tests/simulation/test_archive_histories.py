@@ -9,18 +9,18 @@ from typing import Any
 
 import pytest
 
+from raftlog.core.archive.backups import COPIES, HEAD
+from raftlog.core.archive.progress import PROGRESS
+from raftlog.core.archive.state import STATES
+from raftlog.core.archive.takes import TAKES
 from raftlog.core.metadata.image import MetadataImage
-from raftlog.core.tiering.copies import COPIES, HEAD
-from raftlog.core.tiering.progress import PROGRESS
-from raftlog.core.tiering.state import STATES
-from raftlog.core.tiering.takes import TAKES
 from raftlog.protocol.messages import ApiKey
-from raftlog.storage.archived_cluster import take_over
+from raftlog.storage.archive.archived_cluster import take_over
 from raftlog.testing.simulation.memory_store import StoreFault
+from tests.simulation.cluster.archive.backup import Backup, read_backup
+from tests.simulation.cluster.archive.run import is_outage
+from tests.simulation.cluster.archive.scenes import BROKER_CONFIGS, TOPIC, Scene, on_stage
 from tests.simulation.cluster.records import seen_in
-from tests.simulation.cluster.tiering.backup import Backup, read_backup
-from tests.simulation.cluster.tiering.run import is_outage
-from tests.simulation.cluster.tiering.scenes import BROKER_CONFIGS, TOPIC, Scene, on_stage
 
 SETTLED_S = 6  # Two intervals.
 PLAIN = {"remote_storage_enable": "false", "local_retention_bytes": -2, "retention_ms": -1}

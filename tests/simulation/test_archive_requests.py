@@ -8,12 +8,12 @@ import random
 import pytest
 from msgspec.structs import replace
 
-from raftlog.broker.tiering.renewals import CLAIMING
-from raftlog.core.tiering.owners import link_key
+from raftlog.broker.archive.renewals import CLAIMING
+from raftlog.core.archive.owners import link_key
 from raftlog.slices import at_once
-from raftlog.storage.archived_cluster import add_link, read_owner, take_over
+from raftlog.storage.archive.archived_cluster import add_link, read_owner, take_over
 from raftlog.testing.simulation.memory_store import StoreFault
-from tests.simulation.cluster.tiering.scenes import BROKER_CONFIGS, TOPIC, Scene, on_stage
+from tests.simulation.cluster.archive.scenes import BROKER_CONFIGS, TOPIC, Scene, on_stage
 from tests.simulation.test_archive_histories import PLAIN, backup_of, records_of
 
 SETTLED_S = 15  # The keeper needs five seconds for a refusal.

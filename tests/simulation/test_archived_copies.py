@@ -10,24 +10,24 @@ from unittest import mock
 
 import pytest
 
-from raftlog.broker.tiering import copy as copying
-from raftlog.core.tiering.copies import COPIES, HEAD, Head, copy_key, parse_key
-from raftlog.core.tiering.progress import PROGRESS, Position
-from raftlog.core.tiering.status import PartitionStatus
+from raftlog.broker.archive import partition_backup as copying
+from raftlog.core.archive.backups import COPIES, HEAD, Head, copy_key, parse_key
+from raftlog.core.archive.progress import PROGRESS, Position
+from raftlog.core.archive.status import PartitionStatus
 from raftlog.ids import TRANSACTION_STATE_TOPIC, TopicPartition
 from raftlog.protocol.batches import Record, encode_batch
 from raftlog.protocol.messages import ApiKey
 from raftlog.restore.sources import read_whole
 from raftlog.slices import at_once
-from raftlog.storage.archived_copies import list_copies, read_head, read_progress
-from raftlog.storage.cleaning import LogCleaning
+from raftlog.storage.archive.archived_backups import list_copies, read_head, read_progress
+from raftlog.storage.compaction.compaction_round import LogCleaning
 from raftlog.testing.simulation.memory_store import StoreFault
 from tests.seeds import seeds
+from tests.simulation.cluster.archive.scenes import BATCH_BYTES, BROKER_CONFIGS, T0, TOPIC, Scene, on_stage
+from tests.simulation.cluster.archive.stored import batches_in
+from tests.simulation.cluster.archive.watch import TierWatch
 from tests.simulation.cluster.planting import around
 from tests.simulation.cluster.records import committed_of, seen_in
-from tests.simulation.cluster.tiering.scenes import BATCH_BYTES, BROKER_CONFIGS, T0, TOPIC, Scene, on_stage
-from tests.simulation.cluster.tiering.stored import batches_in
-from tests.simulation.cluster.tiering.watch import TierWatch
 
 INTERVAL_S = 3.0
 GRACE_S = 3 * INTERVAL_S

@@ -7,12 +7,12 @@ from unittest import mock
 
 import pytest
 
-from raftlog.broker.replication import fetch_service
+from raftlog.broker.replication.leader import fetch_service
 from raftlog.errors import ErrorCode
 from raftlog.protocol.batches import HEADER_BYTES, iterate_headers
-from raftlog.storage import batch_checks
-from raftlog.storage.log_checks import GAPS_TRUSTED_MS
-from tests.simulation.cluster.tiering.scenes import BATCH_BYTES, TOPIC, Scene, on_stage
+from raftlog.storage.damage import batch_checks
+from raftlog.storage.log.log_checks import GAPS_TRUSTED_MS
+from tests.simulation.cluster.archive.scenes import BATCH_BYTES, TOPIC, Scene, on_stage
 from tests.simulation.test_readers_after_damage import LOCAL, forget_damage_errors
 
 # These are positions in a batch: the lowest byte of each field.

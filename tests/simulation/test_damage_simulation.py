@@ -11,13 +11,13 @@ import pytest
 from raftlog.errors import StorageError
 from raftlog.testing.simulation.memory_files import MemoryFiles
 from tests.seeds import seeds
+from tests.simulation.cluster.archive import run as tiering
 from tests.simulation.cluster.damage.harms import BLOCK_BYTES, FLIP, UNREADABLE, Harm, of_file
 from tests.simulation.cluster.damage.scenes import SCENES, Scene
 from tests.simulation.cluster.damage.watch import COPIED, DamageWatch
 from tests.simulation.cluster.damage.wounds import Wounds
 from tests.simulation.cluster.mutants import MUTANTS, hunt
 from tests.simulation.cluster.simulate import simulate
-from tests.simulation.cluster.tiering import run as tiering
 from tests.unit.storage.storage_helpers import NAME, T0, batch, new_log
 
 pytestmark = pytest.mark.usefixtures("quiet")

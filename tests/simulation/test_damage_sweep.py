@@ -14,8 +14,8 @@ import pytest
 from raftlog.broker.repair.scrubber import Selection
 from raftlog.ids import TopicPartition
 from raftlog.protocol.batches import iterate_headers
-from raftlog.storage import checkpoints
-from raftlog.storage.flush_marks import FLUSH_MARK
+from raftlog.storage.side_files import checkpoints
+from raftlog.storage.side_files.flush_marks import FLUSH_MARK
 from raftlog.testing.simulation import virtual_time
 from tests.simulation.damage.cells import Cell, cells_of, damage
 from tests.simulation.damage.lived import COMPACTED, PLAIN, START_OFFSET, Cluster, Lived, View, lived, marking_all_logs

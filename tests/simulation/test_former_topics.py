@@ -9,7 +9,7 @@ import pytest
 
 from raftlog.network.peers import PeerConnection
 from raftlog.protocol.apis import ApiKey
-from raftlog.storage import checkpoints
+from raftlog.storage.side_files import checkpoints
 from raftlog.testing.simulation import virtual_time
 from tests.simulation.damage.lived import COMPACTED, PLAIN, START_OFFSET, Cluster, Disk, Lived, lived
 from tests.waiting import until

@@ -10,21 +10,21 @@ from unittest import mock
 
 import pytest
 
-from raftlog.broker.tiering.claim import keeper_of
-from raftlog.broker.tiering.freeing import PREVIEW_BYTES_MAX
-from raftlog.broker.tiering.recorder import Recorder
+from raftlog.broker.archive.claim import keeper_of
+from raftlog.broker.archive.freeing import PREVIEW_BYTES_MAX
+from raftlog.broker.archive.recorder import Recorder
 from raftlog.doctor.checks.archive import check_archive
 from raftlog.errors import InvalidRequest, StoreFull
 from raftlog.protocol.archive_questions import FREE, FREE_MOMENTS, FREE_UNNEEDED, FREEABLE, FREED, Answer
 from raftlog.protocol.messages import ApiKey
 from raftlog.restore.topics import Selection
-from raftlog.storage.archived_moments import list_moments
+from raftlog.storage.archive.archived_moments import list_moments
 from raftlog.testing.simulation.memory_store import MemoryStore, StoreClient
 from raftlog.text.display import iso_time
+from tests.simulation.cluster.archive.backup import read_backup
+from tests.simulation.cluster.archive.programs import COPIED, TIERED, Program
+from tests.simulation.cluster.archive.scenes import TOPIC, Scene, on_stage
 from tests.simulation.cluster.planting import around
-from tests.simulation.cluster.tiering.backup import read_backup
-from tests.simulation.cluster.tiering.programs import COPIED, TIERED, Program
-from tests.simulation.cluster.tiering.scenes import TOPIC, Scene, on_stage
 from tests.simulation.test_archive_advice import answer
 from tests.simulation.test_archive_figure import facts, until_archived
 from tests.simulation.test_archive_histories import BOTH_KINDS, PLAIN, SETTLED_S, backup_of, records_of
@@ -281,7 +281,7 @@ async def test_what_does_not_fit_into_the_preview_stays(scene: Scene) -> None:
     await with_deletions(scene, {})
     moments, topic, _ = (await answer(scene, FREEABLE)).lines
     keys = scene.keys(".log")
-    with mock.patch("raftlog.broker.tiering.freeing.PREVIEW_BYTES_MAX", len(moments + topic) + 10):
+    with mock.patch("raftlog.broker.archive.freeing.PREVIEW_BYTES_MAX", len(moments + topic) + 10):
         preview = await answer(scene, FREEABLE)
     assert "broker 1 has 1 more" in preview.lines[-1]
     assert await free(scene, f"{FREE} {preview.preview_id}") == (moments, topic)

@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from raftlog.ids import TopicPartition
-from raftlog.storage.log import Log
+from raftlog.storage.log.log import Log
 from raftlog.testing.simulation import virtual_time
 from tests.simulation.cluster import hung_disks
 from tests.simulation.cluster.checkers import Watch

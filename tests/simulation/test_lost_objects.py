@@ -11,15 +11,15 @@ from unittest import mock
 
 import pytest
 
-from raftlog.broker.tiering import snapshots
-from raftlog.core.tiering.catalog import SNAPSHOT_KEY
-from raftlog.core.tiering.objects import INDEXES, LOG, MANIFEST, key_of
-from raftlog.core.tiering.takes import TAKES
+from raftlog.broker.archive import snapshots
+from raftlog.core.archive.catalog import SNAPSHOT_KEY
+from raftlog.core.archive.objects import INDEXES, LOG, MANIFEST, key_of
+from raftlog.core.archive.takes import TAKES
 from raftlog.restore.topics import Selection
 from raftlog.testing.simulation.memory_store import MemoryStore
-from tests.simulation.cluster.tiering.programs import Program
-from tests.simulation.cluster.tiering.restored import restore
-from tests.simulation.cluster.tiering.scenes import TOPIC, Scene, on_stage
+from tests.simulation.cluster.archive.programs import Program
+from tests.simulation.cluster.archive.restored import restore
+from tests.simulation.cluster.archive.scenes import TOPIC, Scene, on_stage
 from tests.simulation.test_archive_histories import BOTH_KINDS, SETTLED_S, run_from, saved, take
 from tests.simulation.test_merged_segments import SLOW, merged_of, remote_of, trickle, until_tidy
 

@@ -7,14 +7,14 @@ from unittest import mock
 
 import pytest
 
+from raftlog.broker.archive import lost_producers
 from raftlog.broker.repair.scrubber import Selection
-from raftlog.broker.tiering import lost_producers
 from raftlog.errors import ErrorCode
 from raftlog.protocol.batches import Record, encode_batch
 from raftlog.protocol.messages import ApiKey
 from raftlog.testing.simulation.memory_store import StoreFault
+from tests.simulation.cluster.archive.scenes import BATCH_BYTES, T0, TOPIC, Scene, on_stage
 from tests.simulation.cluster.damage.harms import FLIP, MISSING, Harm
-from tests.simulation.cluster.tiering.scenes import BATCH_BYTES, T0, TOPIC, Scene, on_stage
 from tests.simulation.test_readers_after_damage import end_transaction, write_transaction
 
 PRODUCER_ID = 7

@@ -8,16 +8,16 @@ from unittest import mock
 
 import pytest
 
-from raftlog.broker.tiering.merges import Merges
+from raftlog.broker.archive.merges import Merges
+from raftlog.core.archive.merging import is_merged
+from raftlog.core.archive.objects import LOG, key_of
+from raftlog.core.archive.segments import RemotePartition, RemoteSegment
 from raftlog.core.metadata.features import MOMENTS_FEATURE
 from raftlog.core.metadata.image import MetadataImage
-from raftlog.core.tiering.merging import is_merged
-from raftlog.core.tiering.objects import LOG, key_of
-from raftlog.core.tiering.segments import RemotePartition, RemoteSegment
 from raftlog.server.broker_role import BrokerRole
 from raftlog.testing.simulation.memory_store import StoreFault
+from tests.simulation.cluster.archive.scenes import BATCH_BYTES, T0, TOPIC, Scene, on_stage
 from tests.simulation.cluster.planting import around
-from tests.simulation.cluster.tiering.scenes import BATCH_BYTES, T0, TOPIC, Scene, on_stage
 from tests.simulation.test_archive_histories import backup_of, records_of
 
 UPLOAD_S = 3

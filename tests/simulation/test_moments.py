@@ -9,15 +9,15 @@ from unittest import mock
 
 import pytest
 
-from raftlog.broker.tiering import cuts as cuts_module
-from raftlog.broker.tiering.report import report
+from raftlog.broker.archive import cuts as cuts_module
+from raftlog.broker.archive.report import report
 from raftlog.client.errors import InvalidArgument
+from raftlog.core.archive.backups import COPIES
+from raftlog.core.archive.moment_steps import Answer, Question, Step
+from raftlog.core.archive.moments import MOMENTS, MomentId
+from raftlog.core.archive.state import DELETED
 from raftlog.core.coordinators.groups.shard import GroupShard
 from raftlog.core.metadata.features import MOMENTS_FEATURE
-from raftlog.core.tiering.copies import COPIES
-from raftlog.core.tiering.moment_steps import Answer, Question, Step
-from raftlog.core.tiering.moments import MOMENTS, MomentId
-from raftlog.core.tiering.state import DELETED
 from raftlog.errors import CoordinatorNotAvailable, ErrorCode
 from raftlog.ids import GROUP_METADATA_TOPIC, TopicPartition
 from raftlog.protocol.acls import Operation, PatternType, Permission, ResourceType
@@ -29,14 +29,14 @@ from raftlog.restore.topics import Selection
 from raftlog.server.authorization.access import Access
 from raftlog.server.broker_role import BrokerRole
 from raftlog.slices import at_once
-from raftlog.storage.archived_moments import list_moments
+from raftlog.storage.archive.archived_moments import list_moments
 from raftlog.testing.simulation.memory_store import StoreFault
 from raftlog.text.display import iso_time
+from tests.simulation.cluster.archive.programs import COMPACTED, COPIED, TIERED, Program
+from tests.simulation.cluster.archive.restored import restore
+from tests.simulation.cluster.archive.scenes import BROKER_CONFIGS, TOPIC, TOPIC_CONFIGS, Scene, on_stage
 from tests.simulation.cluster.groups import coordinator_of
 from tests.simulation.cluster.planting import around
-from tests.simulation.cluster.tiering.programs import COMPACTED, COPIED, TIERED, Program
-from tests.simulation.cluster.tiering.restored import restore
-from tests.simulation.cluster.tiering.scenes import BROKER_CONFIGS, TOPIC, TOPIC_CONFIGS, Scene, on_stage
 from tests.simulation.test_archived_copies import INTERVAL_S
 from tests.simulation.test_restore_plans import planned
 

@@ -9,10 +9,10 @@ from unittest import mock
 
 import pytest
 
-from raftlog.broker.replication.reads import FetchLimits, FetchTarget
+from raftlog.broker.replication.partitions.reads import FetchLimits, FetchTarget
 from raftlog.ids import GROUP_METADATA_TOPIC
 from raftlog.network.connection import ServerConnection
-from raftlog.storage import lending
+from raftlog.storage.reads import zero_copy
 from raftlog.testing.simulation import virtual_time
 from raftlog.testing.simulation.memory_files import MemoryFile
 from tests.seeds import seeds
@@ -40,7 +40,7 @@ def lent() -> Iterator[list[int]]:
         return right(self, offset, size_bytes, head)
 
     with (
-        mock.patch.object(lending, "LENT_BYTES_MIN", 1),
+        mock.patch.object(zero_copy, "LENT_BYTES_MIN", 1),
         around(ServerConnection, "connection_made", connection_made),
         around(MemoryFile, "lend", lend),
     ):

@@ -13,8 +13,8 @@ from raftlog.ids import TopicPartition
 from raftlog.protocol.batches import HEADER_BYTES, Record, encode_batch, iterate_headers
 from raftlog.storage.damage.inspection import MISSING_REASON
 from raftlog.testing.simulation.memory_store import StoreFault
+from tests.simulation.cluster.archive.scenes import T0, TOPIC, Scene, on_stage
 from tests.simulation.cluster.damage.harms import CUT, MISSING, Harm
-from tests.simulation.cluster.tiering.scenes import T0, TOPIC, Scene, on_stage
 from tests.simulation.test_archived_copies import INTERVAL_S
 
 NAME = TopicPartition(TOPIC, 0)

@@ -10,12 +10,12 @@ from unittest import mock
 
 import pytest
 
-from raftlog.broker.replication import remote_fetches
-from raftlog.broker.replication.fetch_service import Fetch, FetchService
-from raftlog.broker.replication.reads import Fetched, FetchLimits, FetchTarget, SessionRequest, SessionResponse
-from raftlog.broker.tiering.cache import LOADS_MAX
-from raftlog.broker.tiering.remote_files import READING, RemoteFiles
-from raftlog.broker.tiering.remote_logs import ArchivedLogs
+from raftlog.broker.archive.archived_logs import ArchivedLogs
+from raftlog.broker.archive.cache import LOADS_MAX
+from raftlog.broker.archive.segment_objects import READING, RemoteFiles
+from raftlog.broker.replication.leader import archive_fetches
+from raftlog.broker.replication.leader.fetch_service import Fetch, FetchService
+from raftlog.broker.replication.partitions.reads import Fetched, FetchLimits, FetchTarget, SessionRequest, SessionResponse
 from raftlog.core.replication.fetch_sessions import FINAL_EPOCH, INITIAL_EPOCH
 from raftlog.errors import ErrorCode
 from raftlog.ids import TopicPartition
@@ -23,7 +23,7 @@ from raftlog.protocol.batches import HEADER_BYTES, Compression, Record, build_ba
 from raftlog.protocol.messages import ApiKey
 from raftlog.protocol.partial_batches import without_records
 from raftlog.testing.simulation.memory_store import StoreFault
-from tests.simulation.cluster.tiering.scenes import BATCH_BYTES, BROKER_CONFIGS, T0, TOPIC, Scene, on_stage
+from tests.simulation.cluster.archive.scenes import BATCH_BYTES, BROKER_CONFIGS, T0, TOPIC, Scene, on_stage
 
 MIB = 2**20
 
@@ -301,7 +301,7 @@ async def test_many_readers_are_served_in_order_and_those_that_have_left_hold_up
     async with asyncio.timeout(10):
         await asyncio.gather(*map(read, range(100)))
     assert all(abs(place - number) < 16 for place, number in enumerate(served))
-    await asyncio.sleep(remote_fetches.KEEP_MS / 1000 + 1)
+    await asyncio.sleep(archive_fetches.KEEP_MS / 1000 + 1)
     assert not service(scene)._remote._reads and not service(scene)._remote._held_bytes
 
 

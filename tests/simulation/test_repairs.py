@@ -19,9 +19,9 @@ from raftlog.ids import TopicPartition
 from raftlog.network.peers import PeerConnection
 from raftlog.protocol.apis import ApiKey
 from raftlog.protocol.batches import Record, encode_batch, iterate_headers
-from raftlog.storage.checkpoints import HIGH_WATERMARKS, SEGMENT_COUNTS
 from raftlog.storage.damage.ranges import DAMAGE_FILE
-from raftlog.storage.repairs import RepairPostponed, SegmentRepairs
+from raftlog.storage.log.repairs import RepairPostponed, SegmentRepairs
+from raftlog.storage.side_files.checkpoints import HIGH_WATERMARKS, SEGMENT_COUNTS
 from raftlog.testing.simulation import virtual_time
 from tests.simulation.damage.cells import Cell, damage
 from tests.simulation.damage.lived import CLEANING, COMPACTED, PLAIN, SETTINGS, Cluster, lived

@@ -9,11 +9,11 @@ from uuid import UUID
 
 import pytest
 
-from raftlog.broker.tiering import copy as copying
-from raftlog.core.tiering.copies import COPIES
-from raftlog.core.tiering.moments import MOMENTS
-from raftlog.core.tiering.progress import PROGRESS
-from raftlog.core.tiering.state import DELETED, STATES
+from raftlog.broker.archive import partition_backup as copying
+from raftlog.core.archive.backups import COPIES
+from raftlog.core.archive.moments import MOMENTS
+from raftlog.core.archive.progress import PROGRESS
+from raftlog.core.archive.state import DELETED, STATES
 from raftlog.ids import GROUP_METADATA_TOPIC, REMOTE_METADATA_TOPIC
 from raftlog.protocol.batches import Record, decode_records, encode_batch
 from raftlog.protocol.messages import ApiKey
@@ -25,8 +25,8 @@ from raftlog.restore.report import Findings, findings_of
 from raftlog.restore.survey import Survey, Surveyor
 from raftlog.restore.topics import Selection
 from raftlog.testing.simulation.memory_store import StoreFault
+from tests.simulation.cluster.archive.scenes import BATCH_BYTES, BROKER_CONFIGS, T0, TOPIC, Scene, on_stage
 from tests.simulation.cluster.groups import commit_offsets
-from tests.simulation.cluster.tiering.scenes import BATCH_BYTES, BROKER_CONFIGS, T0, TOPIC, Scene, on_stage
 from tests.simulation.test_archived_copies import INTERVAL_S, PLAIN, SCHEMAS, newest, put
 
 WRITES = ("put", "create")

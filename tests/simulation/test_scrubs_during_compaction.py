@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from tests.simulation.cluster.tiering.scenes import TOPIC, Scene, on_stage
+from tests.simulation.cluster.archive.scenes import TOPIC, Scene, on_stage
 from tests.simulation.test_readers_after_damage import LOCAL
 
 SETTINGS = {

@@ -16,7 +16,7 @@ from raftlog.network.peers import PeerConnection
 from raftlog.protocol.apis import ApiKey
 from raftlog.protocol.batches import Record, decode_records, encode_batch
 from raftlog.protocol.messages import Fields
-from raftlog.storage import batch_checks
+from raftlog.storage.damage import batch_checks
 from raftlog.testing.simulation import virtual_time
 from raftlog.testing.simulation.cluster import SimulatedCluster
 from tests.simulation.cluster.clients import Admin

@@ -10,23 +10,23 @@ from unittest import mock
 
 import pytest
 
-from raftlog.broker.replication.followed_partition import FollowedPartition
-from raftlog.broker.tiering.remote_files import Source
-from raftlog.broker.tiering.tiering import UPLOADING
+from raftlog.broker.archive.manager import UPLOADING
+from raftlog.broker.archive.segment_objects import Source
+from raftlog.broker.replication.follower.followed_partition import FollowedPartition
+from raftlog.core.archive.objects import BLOCK_BYTES
 from raftlog.core.coordinators.share.records import SharePartition
-from raftlog.core.tiering.objects import BLOCK_BYTES
 from raftlog.errors import ErrorCode, StorageError
 from raftlog.ids import REMOTE_METADATA_TOPIC, TopicPartition
 from raftlog.protocol.batches import Record, decode_records, encode_batch, iterate_batches
 from raftlog.protocol.messages import ApiKey
 from raftlog.testing.simulation.memory_store import StoreFault
 from raftlog.testing.simulation.virtual_time import OWNER
+from tests.simulation.cluster.archive.scenes import BATCH_BYTES, BROKER_CONFIGS, GROUP_CONFIGS, T0, TOPIC, Scene, on_stage
 from tests.simulation.cluster.checkers import LOOK_EVERY_S, Watch
 from tests.simulation.cluster.clients import EARLIEST
 from tests.simulation.cluster.logged import BROKEN
 from tests.simulation.cluster.planting import around
 from tests.simulation.cluster.share_workers import REJECT
-from tests.simulation.cluster.tiering.scenes import BATCH_BYTES, BROKER_CONFIGS, GROUP_CONFIGS, T0, TOPIC, Scene, on_stage
 from tests.unit.storage.storage_helpers import read_whole
 
 NEWEST, EARLIEST_LOCAL, LATEST_TIERED, EARLIEST_PENDING = -3, -4, -5, -6

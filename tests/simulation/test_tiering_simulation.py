@@ -9,12 +9,12 @@ import pytest
 from raftlog.core.replication.follower import FollowerState
 from raftlog.ids import TopicPartition
 from tests.seeds import seeds
+from tests.simulation.cluster.archive.run import simulate
+from tests.simulation.cluster.archive.scenes import TOPIC, Scene, on_stage
+from tests.simulation.cluster.archive.watch import TierWatch
 from tests.simulation.cluster.damage.harms import CUT, Harm
 from tests.simulation.cluster.mutants import MUTANTS, hunt
 from tests.simulation.cluster.operating import run as operating
-from tests.simulation.cluster.tiering.run import simulate
-from tests.simulation.cluster.tiering.scenes import TOPIC, Scene, on_stage
-from tests.simulation.cluster.tiering.watch import TierWatch
 
 pytestmark = pytest.mark.usefixtures("quiet")
 

@@ -7,19 +7,19 @@ from unittest import mock
 
 import pytest
 
-from raftlog.broker.replication.remote_fetches import READS_PER_FETCH_MAX
-from raftlog.broker.tiering import snapshots
-from raftlog.broker.tiering.metadata_topic import MetadataTopic
-from raftlog.core.tiering.catalog import SNAPSHOT_FILE, SNAPSHOT_KEY, Catalog, Position
-from raftlog.core.tiering.segments import RemoteSegment
+from raftlog.broker.archive import snapshots
+from raftlog.broker.archive.metadata_topic import MetadataTopic
+from raftlog.broker.replication.leader.archive_fetches import READS_PER_FETCH_MAX
+from raftlog.core.archive.catalog import SNAPSHOT_FILE, SNAPSHOT_KEY, Catalog, Position
+from raftlog.core.archive.segments import RemoteSegment
 from raftlog.errors import ErrorCode
 from raftlog.slices import at_once
 from raftlog.testing.simulation.memory_store import StoreFault
+from tests.simulation.cluster.archive.scenes import BATCH_BYTES, T0, TOPIC, VALUE_BYTES, Scene, on_stage
+from tests.simulation.cluster.archive.stored import batches_in
 from tests.simulation.cluster.clients import EARLIEST, LATEST
 from tests.simulation.cluster.mutants import MUTANTS
 from tests.simulation.cluster.planting import around
-from tests.simulation.cluster.tiering.scenes import BATCH_BYTES, T0, TOPIC, VALUE_BYTES, Scene, on_stage
-from tests.simulation.cluster.tiering.stored import batches_in
 
 RETENTION_CHECKS_S = 3.0
 

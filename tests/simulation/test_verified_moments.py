@@ -7,13 +7,13 @@ from collections import Counter
 from pathlib import Path
 from unittest import mock
 
-from raftlog.core.tiering.moments import MOMENTS
+from raftlog.core.archive.moments import MOMENTS
 from raftlog.restore.survey import Survey, Surveyor
 from raftlog.restore.topics import Selection
-from raftlog.storage.archived_moments import list_moments
+from raftlog.storage.archive.archived_moments import list_moments
 from raftlog.testing.simulation.memory_store import MemoryStore, StoreClient
+from tests.simulation.cluster.archive.scenes import Scene, on_stage
 from tests.simulation.cluster.planting import around
-from tests.simulation.cluster.tiering.scenes import Scene, on_stage
 from tests.simulation.test_archived_copies import INTERVAL_S
 from tests.simulation.test_moments import HOUR_MS, KINDS, values, with_work
 

@@ -24,7 +24,7 @@ import pytest
 
 import raftlog
 from raftlog import Admin, ClientError, Record
-from raftlog.records.reader import Events
+from raftlog.records.reading.reader import Events
 from raftlog.tables import files, sql
 from raftlog.tables import table as tables
 from raftlog.tables.client import TableClient

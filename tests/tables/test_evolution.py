@@ -15,7 +15,7 @@ import pytest
 from confluent_kafka.schema_registry import SchemaRegistryClient
 
 from raftlog import Admin, ClientError
-from raftlog.records.codec import Codec
+from raftlog.records.schemas.codec import Codec
 from raftlog.testing import Cluster
 from tests.in_process import run_here
 from tests.seeds import seeds

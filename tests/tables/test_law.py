@@ -29,9 +29,9 @@ from pyarrow import types
 
 from raftlog.client.errors import ClientError
 from raftlog.ids import TopicPartition
-from raftlog.records.codec import Codec, IdInSubject, Schema, Unconvertible
+from raftlog.records.fetching.unpacking import Batches
 from raftlog.records.formats.values import varint, zigzag
-from raftlog.records.unpacking import Batches
+from raftlog.records.schemas.codec import Codec, IdInSubject, Schema, Unconvertible
 from raftlog.registry.formats.protobuf import Protobuf
 from raftlog.tables import unpacking
 from raftlog.tables.decoding import Decoder

@@ -22,7 +22,7 @@ from flights_demo import flights
 
 import raftlog
 from raftlog import Admin, ClientError, InvalidArgument, NotFound, Record
-from raftlog.records.reader import Events
+from raftlog.records.reading.reader import Events
 from raftlog.tables import table as tables
 from raftlog.tables.client import TableClient
 from raftlog.tables.columns import OF_RECORD

@@ -14,7 +14,7 @@ from raftlog import Admin, ClientError, Record
 from raftlog.client.session import Session
 from raftlog.core.metadata.entities import Partition
 from raftlog.ids import TopicPartition
-from raftlog.records.reader import Events, Reader, Selection
+from raftlog.records.reading.reader import Events, Reader, Selection
 from raftlog.tables.sinks import delta
 from raftlog.tables.sinks import sink as sinks
 from raftlog.tables.sinks.truncations import Truncations

@@ -16,7 +16,7 @@ import pyarrow as pa
 import pytest
 
 from raftlog import Admin, ClientError, InvalidArgument, Record
-from raftlog.records.declared_types import parse_declaration, parse_place, text_of_place
+from raftlog.records.schemas.declared_types import parse_declaration, parse_place, text_of_place
 from tests.in_process import run_here
 from tests.tables.test_read import MILLIS, NOON, NOON_MS, avro_file, fields_of, read
 

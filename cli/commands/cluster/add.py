@@ -47,7 +47,7 @@ def add(
     --client-config: the node gets the cluster's files from there, except ca.key. After the start, `raftlog cluster rebalance` gives the
     broker partitions.
     """
-    from raftlog.local.joining import add_node
+    from raftlog.local.nodes.joining import add_node
 
     try:
         session.reach()

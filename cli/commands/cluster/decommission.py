@@ -86,7 +86,7 @@ def replace(
         return
     if dry_run:
         raise InvalidArgument("--dry-run is for a replacement without --dir")
-    from raftlog.local.replacing import replace_node
+    from raftlog.local.nodes.replacing import replace_node
 
     settings = parse_pairs(overrides, "--set")
     with Brokers(session) as brokers:

@@ -28,7 +28,7 @@ def issue(
 
     Run this to renew a certificate, and after you have changed the address of a node. A running node uses the new one at once.
     """
-    from raftlog.local.certificates import issue_node_certificate
+    from raftlog.local.security.certificates import issue_node_certificate
 
     issued = issue_node_certificate(
         config, hosts=hosts or (), drop_old_names=only_these, authority_key=key, renew_authority=renew, warn=print_warning

@@ -44,7 +44,7 @@ def accept(
     without a leader: `raftlog doctor` says what to do then. If the only controller has lost its metadata log, the cluster starts again
     without topics, and the other brokers set their records aside.
     """
-    from raftlog.local.new_disk import accept_disk
+    from raftlog.local.nodes.new_disk import accept_disk
 
     for directory in directories:
         state = accept_disk(directory, cluster_id=cluster_id)
@@ -68,7 +68,7 @@ def free(
     This can't be undone. The other replicas delete the same records when this node leads their partition again. Compacted and
     internal topics are refused. A tiered topic loses only segments that the command has just seen in the archive.
     """
-    from raftlog.local.full_disk import free_disk
+    from raftlog.local.nodes.full_disk import free_disk
 
     try:
         size_bytes = None if size is None else parse_size(size)

@@ -20,9 +20,9 @@ from ...paths import expand_patterns
 from ...terminal.output import confirm, print_error, print_json, print_text, print_warning
 
 if TYPE_CHECKING:
-    from raftlog.datadir.aside import Counts, StoredAside
     from raftlog.datadir.dump import Decoder
-    from raftlog.datadir.restoring import Restored
+    from raftlog.datadir.set_aside_records import Counts, StoredAside
+    from raftlog.datadir.set_aside_replay import Restored
     from raftlog.ids import TopicPartition
 
 app = typer.Typer(help="Print the files of a data directory, and restore records that were set aside.", no_args_is_help=True)
@@ -111,7 +111,7 @@ def restore(
     transactions and, in a compacted topic, records whose key has a newer value. A missing topic is created. The files stay.
     """
     from raftlog.client.brokers import Brokers
-    from raftlog.datadir.restoring import restore_records
+    from raftlog.datadir.set_aside_replay import restore_records
 
     def show(restored: Restored) -> None:
         if session.as_json:
@@ -153,7 +153,7 @@ def _outcome_text(target: TopicPartition, counts: Counts) -> str:
 @command(app, "discard", "log discard /srv/raftlog/data/aside+orders-0.*-stray", is_local=True)
 def discard(session: CommandSession, directories: AsideArguments, yes: YesOption = False) -> None:
     """Delete records that a replica has set aside. This can't be undone. The broker may be running."""
-    from raftlog.datadir.aside import discard_records
+    from raftlog.datadir.set_aside_records import discard_records
 
     def show(stored: StoredAside) -> None:
         if session.as_json:

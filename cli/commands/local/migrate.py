@@ -7,14 +7,14 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from raftlog.local.node_files import CONFIG_FILE
+from raftlog.local.files.node_files import CONFIG_FILE
 
 from ...command import CommandSession, command
 from ...exits import EXIT_FAILED
 from ...terminal.output import print_error, print_json, print_text
 
 if TYPE_CHECKING:
-    from raftlog.local.handover import Handover
+    from raftlog.local.nodes.kafka_migration import Handover
 
 app = typer.Typer(help="Let Apache Kafka continue with the directories of raftlog, or raftlog with those of Kafka.", no_args_is_help=True)
 
@@ -30,7 +30,7 @@ def to_kafka(session: CommandSession, directory: DirectoryArgument, config: Conf
 
     It says what would stop Apache Kafka 4.4. If there is nothing, it writes DIR/kafka.properties, and changes nothing else.
     """
-    from raftlog.local.handover import prepare_for_kafka
+    from raftlog.local.nodes.kafka_migration import prepare_for_kafka
 
     return _report(session, prepare_for_kafka(directory, config=config))
 
@@ -42,7 +42,7 @@ def from_kafka(session: CommandSession, directory: DirectoryArgument, config: Co
     It says what raftlog lacks, and which settings will have no effect. If nothing stands in the way, it writes DIR/raftlog.properties,
     and changes nothing else.
     """
-    from raftlog.local.handover import prepare_for_raftlog
+    from raftlog.local.nodes.kafka_migration import prepare_for_raftlog
 
     return _report(session, prepare_for_raftlog(directory, config=config))
 

@@ -20,8 +20,8 @@ from ...terminal.output import StatusLine, print_json, print_pairs, print_rows, 
 from .options import DIRECTORY_DEFAULT, NODES_MAX, DirectoryOption
 
 if TYPE_CHECKING:
-    from raftlog.local.restore import Restore, RestoreOptions
     from raftlog.restore.moments import At
+    from raftlog.restore.procedure import Restore, RestoreOptions
 
 OF_PARTITIONS: Final = ("present", "missing", "unknown")  # The fields of a torn transaction.
 
@@ -92,7 +92,7 @@ def restore(
     It has the topics, configs, groups, users, ACLs, quotas and schemas of the archive. Tiered records stay there, the others are downloaded.
     The new cluster takes the archive over: the former one can neither upload nor delete any more. An interrupted restore can be repeated.
     """
-    from raftlog.local.restore import RestoreOptions, restore_cluster
+    from raftlog.restore.procedure import RestoreOptions, restore_cluster
 
     if lists:
         return show_moments(session, archive, parse_pairs(overrides, "--set"), parse_at(at))
@@ -160,7 +160,7 @@ def parse_at(text: str | None) -> At:
 
 
 def show_moments(session: CommandSession, archive: str, settings: dict[str, str], at: At) -> int:
-    from raftlog.local.restore import moments_of
+    from raftlog.restore.procedure import moments_of
 
     times_ms = moments_of(archive, settings, at=at, on_progress=lambda progress: print_warning(progress.text))
     rows = [{"moment": iso_time(time_ms), "moment_ms": time_ms} for time_ms in times_ms]

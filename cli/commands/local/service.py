@@ -25,9 +25,9 @@ def service(
 
     It changes nothing. The first lines of the unit say how to install it. The node runs with the Python of this command.
     """
-    from raftlog.local.machine_files import left_out_warning, machine_directory
-    from raftlog.local.node_files import CONFIG_FILE
-    from raftlog.local.unit import unit_of
+    from raftlog.local.files.machine_files import left_out_warning, machine_directory
+    from raftlog.local.files.node_files import CONFIG_FILE
+    from raftlog.local.service.systemd_unit import unit_of
 
     unit = unit_of(directory, user=user, insecure=insecure)
     is_inner = directory.is_dir() and machine_directory(directory / CONFIG_FILE) != directory

@@ -12,10 +12,10 @@ import typer
 
 from raftlog.client.errors import InvalidArgument
 from raftlog.config.variables import HEALTH_LISTENER, NEW_CLUSTER_AT
-from raftlog.local.machine_files import left_out_warning, machine_to_run
-from raftlog.local.moved import correct_paths_of_node
-from raftlog.local.node_files import CONFIG_FILE
-from raftlog.local.service_options import service_options
+from raftlog.local.files.machine_files import left_out_warning, machine_to_run
+from raftlog.local.files.moved_paths import correct_paths_of_node
+from raftlog.local.files.node_files import CONFIG_FILE
+from raftlog.local.service.service_options import service_options
 from raftlog.system.signals import STOP_SIGNALS
 
 from ...common_options import needs_no_cluster
@@ -85,8 +85,8 @@ def start(
 
 
 def _start_machine(directory: Path, settings: dict[str, str], log_file: Path | None) -> int:
-    from raftlog.local.machine_run import run_machine
-    from raftlog.local.up import Stop
+    from raftlog.local.service.machine_run import run_machine
+    from raftlog.local.up.up import Stop
 
     stop = Stop()
     for number in STOP_SIGNALS:

@@ -6,10 +6,10 @@ from dataclasses import asdict
 
 import typer
 
-from raftlog.local.machine_files import check_not_machine
-from raftlog.local.node_files import prepared_nodes
-from raftlog.local.running import process_of
-from raftlog.local.status import READY, cluster_status
+from raftlog.local.files.machine_files import check_not_machine
+from raftlog.local.files.node_files import prepared_nodes
+from raftlog.local.up.running import process_of
+from raftlog.local.up.status import READY, cluster_status
 from raftlog.text.shell import shell_command
 
 from ...command import CommandSession, command

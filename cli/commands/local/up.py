@@ -8,10 +8,10 @@ from typing import Annotated
 
 import typer
 
-from raftlog.local.prometheus import how_to_watch
-from raftlog.local.running import LOG_OF_UP
-from raftlog.local.up import Stop, open_cluster, run_cluster
-from raftlog.local.up_options import UpOptions
+from raftlog.local.monitoring.prometheus import how_to_watch
+from raftlog.local.up.running import LOG_OF_UP
+from raftlog.local.up.up import Stop, open_cluster, run_cluster
+from raftlog.local.up.up_options import UpOptions
 from raftlog.system.signals import STOP_SIGNALS
 
 from ...command import CommandSession, command

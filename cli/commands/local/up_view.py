@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final, Self
 
 from raftlog.client.default_cluster import BOOTSTRAP_VARIABLE, CONFIG_VARIABLE
 from raftlog.client.session import BOOTSTRAP_DEFAULT
-from raftlog.local.up import Observer, OpenCluster, Ready
+from raftlog.local.up.up import Observer, OpenCluster, Ready
 from raftlog.system.shells import SHELL
 from raftlog.text.display import counted, printable
 from raftlog.text.shell import shell_command
@@ -21,7 +21,7 @@ from ...terminal.output import LiveDisplay, print_json, print_text
 if TYPE_CHECKING:
     from rich.console import RenderableType
 
-    from raftlog.local.up_watch import ClusterView
+    from raftlog.local.up.up_watch import ClusterView
     from raftlog.server.log_file import LogFile
 
 EVENTS_SHOWN: Final = 8

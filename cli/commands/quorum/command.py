@@ -55,7 +55,7 @@ def init(
     If a node has lost its disk, prepare it again in the same way: the command is in the server.properties of the other nodes. It copies
     its data from them.
     """
-    from raftlog.local.new_node import prepare_node
+    from raftlog.local.nodes.new_node import prepare_node
 
     settings = parse_pairs(overrides, "--set")
     node = prepare_node(

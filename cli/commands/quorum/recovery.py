@@ -40,7 +40,7 @@ def recover(
     A damaged log is read past the damage, and topics that it has lost are rebuilt from the directories of their partitions. This is also
     the way back for the only controller of a cluster.
     """
-    from raftlog.local.lost_quorum import notes_of, recover_quorum, undo_recovery
+    from raftlog.local.nodes.lost_quorum import notes_of, recover_quorum, undo_recovery
 
     if dry_run and undo:
         raise InvalidArgument("--dry-run and --undo can't be combined")

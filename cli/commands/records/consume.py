@@ -14,12 +14,12 @@ from raftlog.admin.queries.partitions import Choice, choose_partitions, find_top
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import InvalidArgument
 from raftlog.client.time_arguments import parse_timestamp
-from raftlog.records.filters import compile_filter
-from raftlog.records.ignored_properties import warn_for_reader
-from raftlog.records.ranges import find_range
-from raftlog.records.reader import ISOLATIONS, READ_COMMITTED, READ_UNCOMMITTED, Reader, Selection, Tail
-from raftlog.records.share_reader import ACCEPT, REJECT, RELEASE, ShareReader
-from raftlog.records.text import Consumed
+from raftlog.records.reading.filters import compile_filter
+from raftlog.records.reading.ranges import find_range
+from raftlog.records.reading.reader import ISOLATIONS, READ_COMMITTED, READ_UNCOMMITTED, Reader, Selection, Tail
+from raftlog.records.sending.ignored_properties import warn_for_reader
+from raftlog.records.share_groups.share_reader import ACCEPT, REJECT, RELEASE, ShareReader
+from raftlog.records.text.lines import Consumed
 
 from ...command import CommandSession, command
 from ...completion import complete_group

@@ -9,10 +9,10 @@ from typing import Final
 
 from raftlog.client.errors import InvalidArgument
 from raftlog.client.interrupts import Interrupts
-from raftlog.records.csv_output import CSV_HEADER, csv_record
-from raftlog.records.reader import Events, Reader
-from raftlog.records.share_reader import ShareReader
-from raftlog.records.text import Consumed, compile_format, json_line, printable_bytes
+from raftlog.records.reading.reader import Events, Reader
+from raftlog.records.share_groups.share_reader import ShareReader
+from raftlog.records.text.csv_output import CSV_HEADER, csv_record
+from raftlog.records.text.lines import Consumed, compile_format, json_line, printable_bytes
 from raftlog.text.display import printable
 
 from ...terminal.output import StatusLine, print_error

@@ -15,15 +15,15 @@ import typer
 from raftlog.admin.queries.topics import ensure_topic
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import InvalidArgument
-from raftlog.records.copies import with_partitions
 from raftlog.records.delivery_problems import NEEDS_KEY
-from raftlog.records.input import AS_BYTES, Layout, lines_from, opened, table_kind, table_options
-from raftlog.records.partitioners import choose_partitioner, named_partitioner
-from raftlog.records.placement import Placement
-from raftlog.records.producers import ALL_REPLICAS, COMPRESSIONS, DELIVERY_TIMEOUT_S_DEFAULT, has_topic, open_producer
-from raftlog.records.rejects import Rejects
-from raftlog.records.sender import POLL_EVERY, Sender, TransactionalSender
-from raftlog.records.text import Headers
+from raftlog.records.sending.partitioners import choose_partitioner, named_partitioner
+from raftlog.records.sending.placement import Placement
+from raftlog.records.sending.producers import ALL_REPLICAS, COMPRESSIONS, DELIVERY_TIMEOUT_S_DEFAULT, has_topic, open_producer
+from raftlog.records.sending.sender import POLL_EVERY, Sender, TransactionalSender
+from raftlog.records.sending.source_partitions import with_partitions
+from raftlog.records.text.input import AS_BYTES, Layout, lines_from, opened, table_kind, table_options
+from raftlog.records.text.lines import Headers
+from raftlog.records.text.rejects import Rejects
 from raftlog.system.files import can_seek
 from raftlog.system.terminal import END_OF_INPUT_KEYS
 from raftlog.tables import DERIVE

@@ -12,7 +12,7 @@ from raftlog.admin.checked_calls import seconds_of
 from raftlog.admin.connected import connect
 from raftlog.client.errors import InvalidArgument
 from raftlog.extras import needed_for
-from raftlog.records.declared_types import parse_declaration, without_topic
+from raftlog.records.schemas.declared_types import parse_declaration, without_topic
 from raftlog.tables.sinks import INTERVAL_S_DEFAULT
 from raftlog.text.display import counted
 

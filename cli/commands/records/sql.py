@@ -14,9 +14,9 @@ import typer
 from raftlog.admin.connected import connect
 from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.extras import needed_for
-from raftlog.records.ignored_properties import warn_for_reader
-from raftlog.records.input import lines_from, opened
-from raftlog.records.reader import Events
+from raftlog.records.reading.reader import Events
+from raftlog.records.sending.ignored_properties import warn_for_reader
+from raftlog.records.text.input import lines_from, opened
 from raftlog.tables import SAMPLE_DEFAULT
 from raftlog.text.decoding import NotText
 from raftlog.text.shell import shell_command

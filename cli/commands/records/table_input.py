@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, BinaryIO
 from raftlog.admin.connected import connect
 from raftlog.client.errors import InvalidArgument
 from raftlog.extras import needed_for
-from raftlog.records.input import Layout
-from raftlog.records.registry_access import LOCAL
-from raftlog.records.text import Record, Refuse
+from raftlog.records.schemas.registry_access import LOCAL
+from raftlog.records.text.input import Layout
+from raftlog.records.text.lines import Record, Refuse
 from raftlog.tables import DERIVE
 
 from ...command import CommandSession
@@ -20,8 +20,8 @@ from ...terminal.output import print_error
 from .registry_option import open_registry
 
 if TYPE_CHECKING:
-    from raftlog.records.codec import Schema
-    from raftlog.records.registry import SchemaRegistry
+    from raftlog.records.schemas.codec import Schema
+    from raftlog.records.schemas.registry import SchemaRegistry
     from raftlog.tables.writing import Rows
 
 

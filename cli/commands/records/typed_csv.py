@@ -8,9 +8,9 @@ from pathlib import Path
 from raftlog.client.errors import InvalidArgument
 from raftlog.client.session import Session
 from raftlog.extras import needed_for
-from raftlog.records.declared_types import Declaration, parse_declaration
-from raftlog.records.registry_access import FROM_PROPERTIES, LOCAL, PREFIX
-from raftlog.records.text import Record, Refuse
+from raftlog.records.schemas.declared_types import Declaration, parse_declaration
+from raftlog.records.schemas.registry_access import FROM_PROPERTIES, LOCAL, PREFIX
+from raftlog.records.text.lines import Record, Refuse
 
 from .registry_option import open_registry
 
@@ -29,10 +29,10 @@ def typed_records(
 ) -> Iterator[Record]:
     """Return the rows as JSON with the declared types. The registry only has their subject. Raises ClientError."""
     with needed_for("--types", extra="registry"):
-        from raftlog.records.typed_cells import TypedCells
+        from raftlog.records.schemas.typed_cells import TypedCells
 
         if declared.schema_file is not None:
-            import raftlog.records.registry  # noqa: F401
+            import raftlog.records.schemas.registry  # noqa: F401
     if registry is None and declared.subject is not None:
         registry = FROM_PROPERTIES if f"{PREFIX}url" in session.properties else LOCAL
     elif registry is not None and open_registry(session, registry).has_schema(topic):

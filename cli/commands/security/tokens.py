@@ -46,7 +46,7 @@ def create(
     lifetime: Annotated[str | None, typer.Option("--lifetime", metavar="TIME", help="It can't be renewed after this time, such as 12h.")] = None,
 ) -> None:
     """Create a token for yourself."""
-    from raftlog.local.login_files import write_client_properties
+    from raftlog.local.security.login_files import write_client_properties
 
     lifetime_ms = 0 if lifetime is None else parse_duration(lifetime, "--lifetime")  # As in Kafka, 0 is the longest lifetime.
     with connect(TokenAdmin, session) as admin:

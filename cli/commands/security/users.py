@@ -46,7 +46,7 @@ def set_user(
     with connect(UserAdmin, session) as admin:
         admin.set_password(name, password=password, mechanism=mechanism, iterations=iterations)
     if out is not None:
-        from raftlog.local.login_files import write_client_properties
+        from raftlog.local.security.login_files import write_client_properties
 
         write_client_properties(session, out, name, password, mechanism)
     if session.as_json:

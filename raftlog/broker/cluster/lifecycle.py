@@ -21,8 +21,8 @@ from raftlog.background import lasting
 from raftlog.broker.cluster.controller_channel import ControllerChannel
 from raftlog.broker.cluster.metadata import MetadataFollower
 from raftlog.config.node import Endpoint, Settings
+from raftlog.core.controller.archive import tiered_topic
 from raftlog.core.controller.sessions import HEARTBEAT_FEATURE, HEARTBEAT_INTERVAL_MS_MAX
-from raftlog.core.controller.tiering import tiered_topic
 from raftlog.core.metadata.features import ARCHIVE_FEATURE
 from raftlog.core.metadata.image import Broker, MetadataImage
 from raftlog.environment import Environment

@@ -12,8 +12,8 @@ from typing import Any, Final, Generic, cast
 
 from raftlog.broker.replication.committed import PACKED_BYTES_MAX, CommittedLog, LogChanged
 from raftlog.core.coordinators.shard import AnyShard, Shard, Tenant, TransactionalShard
-from raftlog.core.log.every import TransactionEnd, is_next, records_of
-from raftlog.core.log.newest import KeyedRecord, NewestRecords
+from raftlog.core.log.replay.all_records import TransactionEnd, is_next, records_of
+from raftlog.core.log.replay.latest_per_key import KeyedRecord, NewestRecords
 from raftlog.errors import ApiError, MessageTooLarge
 from raftlog.ids import Offset, ProducerId, TopicPartition
 from raftlog.protocol.batches import NO_PRODUCER_ID, iterate_batches

@@ -11,8 +11,8 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
-from raftlog.broker.replication.hosted import HostedPartitions
-from raftlog.broker.replication.partition import Partition
+from raftlog.broker.replication.partitions.hosted import HostedPartitions
+from raftlog.broker.replication.partitions.partition import Partition
 from raftlog.broker.replication.replica_reads import ReplicaReads
 from raftlog.errors import ErrorCode, RaftlogError
 from raftlog.ids import LeaderEpoch, NodeId, Offset

@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from typing import Final
 
 from raftlog.broker.cluster.controller_channel import ControllerRequests
-from raftlog.broker.replication.hosted import HostedPartitions
-from raftlog.broker.replication.partition import Partition
+from raftlog.broker.replication.partitions.hosted import HostedPartitions
+from raftlog.broker.replication.partitions.partition import Partition
 from raftlog.broker.replication.replica_reads import ReplicaReads
 from raftlog.errors import ErrorCode, RaftlogError
 from raftlog.ids import NodeId

@@ -20,17 +20,17 @@ from raftlog.broker.repair.hand_over import HandOver
 from raftlog.broker.repair.history import ScrubHistory
 from raftlog.broker.repair.log_repair import LogRepair
 from raftlog.broker.repair.other_copies import OtherCopies
-from raftlog.broker.replication.hosted import HostedPartitions
-from raftlog.broker.replication.partition import Partition
+from raftlog.broker.replication.partitions.hosted import HostedPartitions
+from raftlog.broker.replication.partitions.partition import Partition
 from raftlog.broker.replication.replica_reads import ReplicaReads
 from raftlog.environment import Environment
 from raftlog.errors import CorruptMessage, KafkaStorageError, StorageError
 from raftlog.ids import NO_NODE, TopicPartition
 from raftlog.protocol.repair_requests import is_covered
-from raftlog.storage.cleaner import LogCleaner
+from raftlog.storage.compaction.cleaner import LogCleaner
+from raftlog.storage.log.repairs import RepairPostponed, SegmentRepairs
 from raftlog.storage.manager import LogManager
-from raftlog.storage.repairs import RepairPostponed, SegmentRepairs
-from raftlog.storage.segments import EndsEarly
+from raftlog.storage.segments.log_segments import EndsEarly
 
 BACKOFF_S_MIN: Final = 0.5
 BACKOFF_S_MAX: Final = 30.0

@@ -17,8 +17,8 @@ from raftlog.environment import Clock, Files
 from raftlog.errors import StorageError
 from raftlog.ids import Offset, TopicPartition
 from raftlog.protocol.scrub_report import DiskScrub, Outcome, Repair
-from raftlog.storage import checked_json
-from raftlog.storage.directory import LogDirectory
+from raftlog.storage.directories.directory import LogDirectory
+from raftlog.storage.side_files import checked_json
 
 SCRUB_FILE: Final = "raftlog-scrub.json"
 REPAIRS_KEPT: Final = 50

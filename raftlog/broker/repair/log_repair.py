@@ -26,18 +26,18 @@ from typing import Final
 from raftlog.broker.repair.history import ScrubHistory
 from raftlog.broker.repair.lost_markers import LostMarkers
 from raftlog.broker.repair.other_copies import OtherCopies
-from raftlog.broker.replication.partition import Partition
+from raftlog.broker.replication.partitions.partition import Partition
 from raftlog.core.log.placeholders import Placeholder
 from raftlog.ids import NO_LEADER_EPOCH, NodeId
 from raftlog.protocol.scrub_report import Outcome
-from raftlog.storage.checkpoints import LEADER_EPOCHS
 from raftlog.storage.damage.inspection import ABORTED_REASON, MISSING_REASON, Inspection
 from raftlog.storage.damage.ranges import DamagedRange
-from raftlog.storage.directory import LogDirectory
-from raftlog.storage.log import Log
-from raftlog.storage.repairs import Piece, RepairPostponed, Replacement, SegmentRepairs
-from raftlog.storage.segment import Segment
-from raftlog.storage.segment_files import ABORTED_INDEX_SUFFIX
+from raftlog.storage.directories.directory import LogDirectory
+from raftlog.storage.log.log import Log
+from raftlog.storage.log.repairs import Piece, RepairPostponed, Replacement, SegmentRepairs
+from raftlog.storage.segments.segment import Segment
+from raftlog.storage.segments.segment_files import ABORTED_INDEX_SUFFIX
+from raftlog.storage.side_files.checkpoints import LEADER_EPOCHS
 
 COMMIT_POLL_S: Final = 0.05
 COMMIT_POLLS: Final = 100

@@ -18,11 +18,11 @@ from raftlog.ids import Offset, ProducerId
 from raftlog.protocol.batches import EPOCH_END, BatchHeader, parse_header, patch
 from raftlog.protocol.control_records import encode_end_marker
 from raftlog.slices import others_run
-from raftlog.storage.batch_checks import ascending_batches
+from raftlog.storage.damage.batch_checks import ascending_batches
 from raftlog.storage.damage.salvage import Salvaged
-from raftlog.storage.log import Log
-from raftlog.storage.markers import end_marker
-from raftlog.storage.scanning import CHUNK_BYTES
+from raftlog.storage.log.log import Log
+from raftlog.storage.segments.markers import end_marker
+from raftlog.storage.segments.scanning import CHUNK_BYTES
 
 
 class _Marker(NamedTuple):

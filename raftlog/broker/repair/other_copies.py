@@ -10,19 +10,19 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Iterator
 from typing import Final
 
-from raftlog.broker.replication.hosted import HostedPartitions
-from raftlog.broker.replication.partition import Partition
-from raftlog.broker.replication.remote import RemoteLogs
+from raftlog.broker.replication.partitions.archive_interface import RemoteLogs
+from raftlog.broker.replication.partitions.hosted import HostedPartitions
+from raftlog.broker.replication.partitions.partition import Partition
 from raftlog.broker.replication.replica_reads import ReplicaRead, ReplicaReads
+from raftlog.core.archive.backups import Head
 from raftlog.core.log.placeholders import is_missing, stands_for_damage
-from raftlog.core.tiering.copies import Head
 from raftlog.environment import Buffer
 from raftlog.errors import CorruptMessage, ErrorCode, OffsetOutOfRange, RaftlogError
 from raftlog.ids import NodeId, Offset
 from raftlog.protocol.batches import verify
 from raftlog.storage.damage.inspection import has_known_epoch
 from raftlog.storage.damage.salvage import BATCH_BYTES_MAX, Salvaged
-from raftlog.storage.repairs import Piece, RepairPostponed
+from raftlog.storage.log.repairs import Piece, RepairPostponed
 
 ARCHIVE_READ_BYTES: Final = 256 * 1024
 

@@ -14,13 +14,13 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftlog.broker.replication.partition import Partition
+from raftlog.broker.replication.partitions.partition import Partition
 from raftlog.broker.replication.replica_reads import ReplicaRead
 from raftlog.core.log.placeholders import stands_for_damage
 from raftlog.errors import ErrorCode, OffsetOutOfRange, RecordsDamaged, RecordsLost
 from raftlog.ids import Offset
 from raftlog.protocol.batches import iterate_headers
-from raftlog.storage.log import Log
+from raftlog.storage.log.log import Log
 
 READ_BYTES: Final = 256 * 1024  # The headers of the smallest batches take 3 ms.
 

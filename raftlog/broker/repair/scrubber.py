@@ -18,20 +18,20 @@ from raftlog.background import lasting
 from raftlog.broker.repair.epoch_starts import EpochStarts
 from raftlog.broker.repair.healer import Healer
 from raftlog.broker.repair.history import ScrubHistory, ScrubPosition
-from raftlog.broker.replication.hosted import HostedPartitions
-from raftlog.broker.replication.partition import Partition
+from raftlog.broker.replication.partitions.hosted import HostedPartitions
+from raftlog.broker.replication.partitions.partition import Partition
 from raftlog.config.node import Settings
 from raftlog.environment import Environment
 from raftlog.errors import KafkaStorageError, StorageError
 from raftlog.ids import Offset, TopicPartition
-from raftlog.storage.checkpoints import RebuiltFile
 from raftlog.storage.damage.inspection import CHUNK_BYTES, Pace
 from raftlog.storage.damage.ranges import kept_since_ms
-from raftlog.storage.directory import LogDirectory
-from raftlog.storage.file_damage import DamagedFile
-from raftlog.storage.log import Log
+from raftlog.storage.directories.directory import LogDirectory
+from raftlog.storage.log.log import Log
 from raftlog.storage.manager import LogManager
-from raftlog.storage.segment import Segment
+from raftlog.storage.segments.segment import Segment
+from raftlog.storage.side_files.checkpoints import RebuiltFile
+from raftlog.storage.side_files.file_damage import DamagedFile
 
 LOOK_INTERVAL_MS: Final = 600_000  # Between two looks whether a scrub is due. So none begins while a node warms up.
 SAVE_INTERVAL_MS: Final = 10_000  # A restart repeats at most this much of a scrub, and one segment.

@@ -11,7 +11,7 @@ from raftlog.broker.repair.epoch_starts import EpochStarts
 from raftlog.broker.repair.healer import Healer
 from raftlog.broker.repair.history import ScrubHistory
 from raftlog.broker.repair.scrubber import Scrubber, Selection
-from raftlog.broker.replication.lost_segments import REMOVED
+from raftlog.broker.replication.disks.lost_segments import REMOVED
 from raftlog.broker.replication.replicas import ReplicaManager
 from raftlog.config.node import Settings
 from raftlog.environment import Environment

@@ -5,15 +5,15 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from raftlog.broker.replication.first_loads import FirstLoads
-from raftlog.broker.replication.hosted import HostedPartitions
-from raftlog.broker.replication.partition import Partition
-from raftlog.core.log.newest import CONTENT_BYTES_MAX
+from raftlog.broker.replication.follower.first_loads import FirstLoads
+from raftlog.broker.replication.partitions.hosted import HostedPartitions
+from raftlog.broker.replication.partitions.partition import Partition
+from raftlog.core.log.replay.latest_per_key import CONTENT_BYTES_MAX
 from raftlog.errors import CorruptMessage, KafkaStorageError, MessageTooLarge, OffsetOutOfRange, RaftlogError, StorageError
 from raftlog.ids import Offset
 from raftlog.protocol.batches import parse_header
 from raftlog.protocol.partial_batches import content_of
-from raftlog.storage.unpacking import without_compression
+from raftlog.storage.segments.unpacking import without_compression
 
 READ_BYTES: Final = 64 * 1024  # Many partitions may be read in one turn of the event loop.
 LONG_READ_BYTES: Final = 256 * 1024  # After a read that was at least half full. Each read costs about 0.1 ms besides its bytes.

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol, TypeAlias
 
-from raftlog.broker.replication.partition import Partition
+from raftlog.broker.replication.partitions.partition import Partition
 from raftlog.broker.replication.replicas import ReplicaManager
 from raftlog.core.log.producers import NextBatch
 from raftlog.environment import Clock
@@ -18,7 +18,7 @@ from raftlog.ids import Offset, ProducerId
 from raftlog.protocol.batches import PREFIX_BYTES, SEQUENCE_END, TRANSACTIONAL, CheckedBatch, sole_batch
 
 if TYPE_CHECKING:
-    from raftlog.storage.appending import Appended
+    from raftlog.storage.log.appending import Appended
 
 BATCH_BYTES_MAX: Final = 32 * 1024  # A gathered batch is copied. To write a larger one from the receive buffer is cheaper.
 GATHERED_BYTES_MAX: Final = 1024 * 1024  # This counts all partitions. With more, they are appended before the end of the turn.

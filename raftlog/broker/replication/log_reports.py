@@ -16,8 +16,8 @@ from typing import Any, Final
 
 from raftlog.background import OccasionalWork
 from raftlog.broker.cluster.controller_channel import ControllerRequests
-from raftlog.broker.replication.hosted import HostedPartitions
-from raftlog.broker.replication.partition import Partition
+from raftlog.broker.replication.partitions.hosted import HostedPartitions
+from raftlog.broker.replication.partitions.partition import Partition
 from raftlog.errors import ApiError, ErrorCode, KafkaStorageError, UnsupportedVersion, error_for
 from raftlog.ids import NO_NODE, BrokerEpoch, LeaderEpoch, TopicPartition
 from raftlog.protocol.apis import ApiKey

@@ -12,8 +12,8 @@ from typing import Final
 
 import msgspec
 
-from raftlog.broker.replication.hosted import HostedPartitions
-from raftlog.broker.replication.partition import Partition
+from raftlog.broker.replication.partitions.hosted import HostedPartitions
+from raftlog.broker.replication.partitions.partition import Partition
 from raftlog.config.node import Settings
 from raftlog.core.metadata.features import REPAIR_FEATURE
 from raftlog.environment import Network

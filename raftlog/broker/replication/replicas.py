@@ -10,18 +10,19 @@ from typing import TYPE_CHECKING, Final
 from raftlog.background import BackgroundTasks, lasting
 from raftlog.broker.cluster.controller_channel import ControllerRequests
 from raftlog.broker.replication.committed import CommittedLog
-from raftlog.broker.replication.directory_assignments import DirectoryAssignments
-from raftlog.broker.replication.disk_syncs import DiskSyncs
-from raftlog.broker.replication.fetch_requests import FetchRequests
-from raftlog.broker.replication.fetch_service import Fetch, FetchService
-from raftlog.broker.replication.followed_leaders import FollowedLeaders
-from raftlog.broker.replication.hosted import HostedPartitions
-from raftlog.broker.replication.hung_disk import Resignation
-from raftlog.broker.replication.isr import IsrChanges
+from raftlog.broker.replication.disks.directory_assignments import DirectoryAssignments
+from raftlog.broker.replication.disks.directory_moves import DirectoryMoves
+from raftlog.broker.replication.disks.hung_disk import Resignation
+from raftlog.broker.replication.follower.followed_leaders import FollowedLeaders
+from raftlog.broker.replication.leader.disk_syncs import DiskSyncs
+from raftlog.broker.replication.leader.fetch_requests import FetchRequests
+from raftlog.broker.replication.leader.fetch_service import Fetch, FetchService
+from raftlog.broker.replication.leader.isr import IsrChanges
 from raftlog.broker.replication.log_reports import LogReports
-from raftlog.broker.replication.moves import DirectoryMoves
-from raftlog.broker.replication.partition import Change, Partition
-from raftlog.broker.replication.reads import (
+from raftlog.broker.replication.partitions.archive_interface import RemoteLogs, require_archive
+from raftlog.broker.replication.partitions.hosted import HostedPartitions
+from raftlog.broker.replication.partitions.partition import Change, Partition
+from raftlog.broker.replication.partitions.reads import (
     EARLIEST_PENDING_UPLOAD_TIMESTAMP_MS,
     LATEST_TIERED_TIMESTAMP_MS,
     LATEST_TIMESTAMP_MS,
@@ -36,10 +37,9 @@ from raftlog.broker.replication.reads import (
     SessionResponse,
     TimestampedOffset,
 )
-from raftlog.broker.replication.remote import RemoteLogs, require_archive
 from raftlog.broker.replication.replica_reads import ReplicaReads
 from raftlog.broker.replication.roles import OnElected, OnFollows, OnResigned, ReplicaRoles
-from raftlog.broker.replication.set_aside import SetAside
+from raftlog.broker.replication.set_aside.set_aside import SetAside
 from raftlog.broker.replication.throttles import ReplicationThrottles
 from raftlog.config.node import Settings
 from raftlog.core.log.intake import UnopenedBatch
@@ -79,12 +79,12 @@ from raftlog.protocol.batches import CheckedBatch
 from raftlog.protocol.control_records import encode_end_marker
 from raftlog.protocol.health_report import HealthReport
 from raftlog.protocol.log_ends import DEBUGGING_REPLICA
-from raftlog.storage.cleaner import LogCleaner
-from raftlog.storage.hangs import DiskWatch
+from raftlog.storage.compaction.cleaner import LogCleaner
+from raftlog.storage.directories.hung_disks import DiskWatch
 
 if TYPE_CHECKING:
-    from raftlog.storage.appending import Appended
-    from raftlog.storage.directory import LogDirectory
+    from raftlog.storage.directories.directory import LogDirectory
+    from raftlog.storage.log.appending import Appended
     from raftlog.storage.manager import LogManager
 
 INTERNAL_APPEND_TIMEOUT_MS: Final = 86_400_000  # A coordinator must know whether its records were committed. Its clients stop waiting sooner.

@@ -12,12 +12,12 @@ from itertools import count, islice
 from typing import TYPE_CHECKING, Final
 
 from raftlog.background import lasting
-from raftlog.broker.replication.directory_assignments import Replica
-from raftlog.broker.replication.fetch_service import FetchService
-from raftlog.broker.replication.followed_leaders import FollowedLeaders
-from raftlog.broker.replication.hosted import HostedPartitions
-from raftlog.broker.replication.missing_logs import MissingLogs
-from raftlog.broker.replication.partition import Change, Partition
+from raftlog.broker.replication.disks.directory_assignments import Replica
+from raftlog.broker.replication.disks.missing_logs import MissingLogs
+from raftlog.broker.replication.follower.followed_leaders import FollowedLeaders
+from raftlog.broker.replication.leader.fetch_service import FetchService
+from raftlog.broker.replication.partitions.hosted import HostedPartitions
+from raftlog.broker.replication.partitions.partition import Change, Partition
 from raftlog.config.node import Settings
 from raftlog.config.topic import TopicConfig
 from raftlog.core.metadata.image import MetadataDelta, MetadataImage
@@ -37,7 +37,7 @@ from raftlog.ids import (
 )
 
 if TYPE_CHECKING:
-    from raftlog.storage.log import Log
+    from raftlog.storage.log.log import Log
     from raftlog.storage.manager import LogManager
 
 LOGS_PER_IMAGE_MAX: Final = 8  # Logs that are created or deleted at once. One takes 0.3 ms, or 2 ms on a busy disk.

@@ -9,7 +9,7 @@ from __future__ import annotations
 import logging
 
 from raftlog.broker.coordinators.share_state_client import ShareStateClient
-from raftlog.broker.replication.partition import Partition
+from raftlog.broker.replication.partitions.partition import Partition
 from raftlog.core.coordinators.share.records import NO_COUNT, SharePartition
 from raftlog.core.coordinators.share.shard import StateWrite
 from raftlog.ids import LeaderEpoch

@@ -16,7 +16,7 @@ from raftlog.errors import CorruptMessage, KafkaStorageError, MessageTooLarge, N
 from raftlog.ids import LeaderEpoch, Offset, TopicId
 from raftlog.protocol.batches import BatchHeader, parse_header
 from raftlog.protocol.partial_batches import key_and_value, place_records
-from raftlog.storage.unpacking import unpack
+from raftlog.storage.segments.unpacking import unpack
 
 KEPT_BYTES_MAX: Final = 16 * 1024 * 1024  # The unpacked batches that are kept while no letters are being built.
 KEPT_BATCHES_MAX: Final = 64

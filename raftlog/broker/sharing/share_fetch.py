@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 from msgspec import Struct
 
-from raftlog.broker.replication.reads import Fetched, FetchLimits, FetchTarget
+from raftlog.broker.replication.partitions.reads import Fetched, FetchLimits, FetchTarget
 from raftlog.broker.replication.replicas import ReplicaManager
 from raftlog.broker.sharing.leader import SharePartitionLeader
 from raftlog.core.sharing.records_in_flight import Acquired

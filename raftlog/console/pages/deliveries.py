@@ -17,7 +17,7 @@ from raftlog.admin.connected import connect
 from raftlog.admin.queries.groups import SHARE
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, InvalidArgument
-from raftlog.records.text import Consumed
+from raftlog.records.text.lines import Consumed
 
 from ..markup import cut
 from ..node_metrics import deliveries_of

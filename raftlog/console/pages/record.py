@@ -19,8 +19,8 @@ from raftlog.client.session import Session
 from raftlog.ids import TopicPartition
 from raftlog.records.admin import RecordAdmin
 from raftlog.records.record import Record as NewRecord
-from raftlog.records.registry_access import open_registry
-from raftlog.records.text import ANY_PARTITION, Consumed, Record
+from raftlog.records.schemas.registry_access import open_registry
+from raftlog.records.text.lines import ANY_PARTITION, Consumed, Record
 
 from ..decoding import decoder_of, has_schema
 from ..page import REFRESH_HEADER, cluster_of, done, form_of, path_part, render_aside
@@ -29,7 +29,7 @@ from ..record_form import fields_of_record, record_of_fields
 from .readers import late_readers
 
 if TYPE_CHECKING:
-    from raftlog.records.codec import Part, SchemaId
+    from raftlog.records.schemas.codec import Part, SchemaId
 
 DIGITS_MAX: Final = 19  # The largest offset has 19 digits.
 HEADERS_INDENTED_MAX: Final = 20
@@ -148,7 +148,7 @@ def encoded_like(session: Session, url: str, topic: str, new: Record, original: 
     A key that was not changed keeps its bytes, and so its partition. So does a value that could not be decoded. `as_bytes` are the
     fields of the form that say that a part is given in base64.
     """
-    from raftlog.records.conversion import PARTS, encoded
+    from raftlog.records.schemas.conversion import PARTS, encoded
 
     registry = open_registry(session, url)
     known = {} if original is None else original.schemas

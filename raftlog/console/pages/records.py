@@ -21,11 +21,11 @@ from raftlog.client.brokers import Brokers
 from raftlog.client.errors import InvalidArgument
 from raftlog.client.time_arguments import parse_timestamp
 from raftlog.ids import TopicPartition
-from raftlog.records.csv_output import CSV_HEADER, csv_record
-from raftlog.records.fetching import Skipped
-from raftlog.records.filters import compile_filter
-from raftlog.records.ranges import Bounds
-from raftlog.records.text import Consumed, json_line
+from raftlog.records.fetching.single_fetch import Skipped
+from raftlog.records.reading.filters import compile_filter
+from raftlog.records.reading.ranges import Bounds
+from raftlog.records.text.csv_output import CSV_HEADER, csv_record
+from raftlog.records.text.lines import Consumed, json_line
 
 from ..damage import notes_on
 from ..decoding import decoder_of, marks_of

@@ -14,7 +14,7 @@ from starlette.routing import Route
 
 from raftlog.client.errors import ClientError
 from raftlog.client.session import Session
-from raftlog.records.registry_access import open_registry
+from raftlog.records.schemas.registry_access import open_registry
 from raftlog.registry.contexts import ENDS, unqualified
 from raftlog.registry.errors import MAY_NOT
 

@@ -12,7 +12,7 @@ from starlette.routing import Route
 from raftlog.client.errors import ClientError
 from raftlog.errors import ConfigError
 from raftlog.extras import require
-from raftlog.records.registry_access import LOCAL
+from raftlog.records.schemas.registry_access import LOCAL
 from raftlog.registry.embedded import start_registry
 
 from ..page import cluster_of, render, render_aside, status_of

@@ -11,7 +11,7 @@ from collections.abc import Generator
 from typing import Any
 
 from raftlog.config.node import Settings
-from raftlog.core.controller import tiering
+from raftlog.core.controller import archive
 from raftlog.core.controller.elections import Witness, changes_of_resignation, changes_with, changes_without
 from raftlog.core.decision import Deciding, Decision
 from raftlog.core.metadata import records as r
@@ -88,7 +88,7 @@ def decide_register(
             log_dirs=tuple(request.log_dirs),
         )
     )
-    records += tiering.protect_metadata_topic(image, features)
+    records += archive.protect_metadata_topic(image, features)
     return Decision(records, {"error_code": ErrorCode.none, "broker_epoch": epoch})
 
 
@@ -137,7 +137,7 @@ def _checked_features(image: MetadataImage, request: Any) -> tuple[r.RecordFeatu
         # A feature without a level has level 0. Only kraft.version may lack a level although brokers require more.
         if name not in image.features and low > 0 and name not in (r.METADATA_VERSION_FEATURE, KRAFT_VERSION_FEATURE):
             raise UnsupportedVersion(f"Unable to register because the broker does not support finalized version 0 of {name}.")
-    tiering.check_broker(image, request.broker_id, ranges)
+    archive.check_broker(image, request.broker_id, ranges)
     return tuple(r.RecordFeature(name=name, min_supported_version=low, max_supported_version=high) for name, (low, high) in ranges.items())
 
 

@@ -13,7 +13,7 @@ from raftlog.config.node import ONLY_OVERRIDES, Settings, connection_overrides
 from raftlog.config.topic import KEYS as TOPIC_KEYS
 from raftlog.config.topic import check, check_together
 from raftlog.config.types import ConfigKey
-from raftlog.core.controller import tiering
+from raftlog.core.controller import archive
 from raftlog.core.controller.config_changes import Changes, changes_of, check_known_broker_changes, node_id_of, problems_of
 from raftlog.core.controller.topics import check_topic_name
 from raftlog.core.decision import Decision
@@ -57,7 +57,7 @@ def _decide(image: MetadataImage, request: Any, settings: Settings, *, increment
             present = image.configs.get((kind, name), EMPTY)
             changes = changes_of(resource, present, CONFIG_KEYS[kind], incremental=incremental)
             if kind == r.RESOURCE_TOPIC:
-                changes = tiering.staying_tiered(image, present, changes, incremental=incremental)
+                changes = archive.staying_tiered(image, present, changes, incremental=incremental)
             _CHECKS[kind](image, settings, name, changes)
             records.extend(
                 r.ConfigRecord(resource_type=kind, resource_name=name, name=config, value=value)
@@ -99,8 +99,8 @@ def _check_topic(image: MetadataImage, settings: Settings, name: str, changes: C
     check_together(after)
     if name not in image.topics:
         raise UnknownTopicOrPartition(f"The topic '{name}' does not exist.")
-    if name == REMOTE_METADATA_TOPIC or tiering.ENABLE in {**before, **after}:
-        tiering.check_configs(image, BrokerConfigs.of(settings, image, settings.node_id).in_force(), name, before=before, after=after)
+    if name == REMOTE_METADATA_TOPIC or archive.ENABLE in {**before, **after}:
+        archive.check_configs(image, BrokerConfigs.of(settings, image, settings.node_id).in_force(), name, before=before, after=after)
 
 
 def _check_broker(image: MetadataImage, settings: Settings, name: str, changes: Changes) -> None:

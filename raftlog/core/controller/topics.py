@@ -15,7 +15,7 @@ from typing import Any, Final
 from raftlog.config.node import Settings
 from raftlog.config.topic import KEYS, check, check_together
 from raftlog.config.types import text_of
-from raftlog.core.controller import tiering
+from raftlog.core.controller import archive
 from raftlog.core.controller.placement import Chance, place
 from raftlog.core.decision import Deciding, Decision, gathered
 from raftlog.core.metadata import records as r
@@ -98,8 +98,8 @@ def _create(
 ) -> Generator[None, None, tuple[list[r.MetadataRecord], dict[str, Any]]]:
     """Return the records of a new topic and its part of the reply. `defaults` are the configs of a topic without overrides."""
     _check_new_name(image, topic.name)
-    configs = tiering.with_default(image, in_force, topic.name, _checked_configs(topic.configs))
-    tiering.check_configs(image, in_force, topic.name, before={}, after=configs)
+    configs = archive.with_default(image, in_force, topic.name, _checked_configs(topic.configs))
+    archive.check_configs(image, in_force, topic.name, before={}, after=configs)
     manual = bool(topic.assignments)
     placements = yield from _manual_assignments(image, topic) if manual else _automatic_assignments(image, topic, settings=settings, chance=chance)
     partitions = yield from gathered(_new_partition(image, replicas) for replicas in placements)
@@ -187,8 +187,8 @@ def _default_configs(configs: BrokerConfigs) -> list[dict[str, Any]]:
 
 def _effective_configs(defaults: Sequence[dict[str, Any]], overrides: dict[str, str]) -> list[dict[str, Any]]:
     changed = {name: {"value": value, "config_source": ConfigSource.TOPIC} for name, value in overrides.items()}
-    if overrides.get(tiering.ENABLE) == tiering.BY_DEFAULT:
-        changed[tiering.ENABLE] = {"value": "true", "config_source": ConfigSource.STATIC_BROKER}
+    if overrides.get(archive.ENABLE) == archive.BY_DEFAULT:
+        changed[archive.ENABLE] = {"value": "true", "config_source": ConfigSource.STATIC_BROKER}
     return [entry | changed[entry["name"]] if entry["name"] in changed else entry for entry in defaults]
 
 
@@ -314,7 +314,7 @@ def decide_delete_topics(image: MetadataImage, request: Any, *, settings: Settin
         yield
         try:
             topic = _to_delete(image, name, topic_id, repeated=counts[name, topic_id] > 1)
-            tiering.check_kept(image, topic.name)
+            archive.check_kept(image, topic.name)
         except ApiError as error:
             results.append({"name": name, "topic_id": topic_id, **_failure(error)})
             continue
@@ -367,7 +367,7 @@ def _add_partitions(image: MetadataImage, asked: Any, chance: Chance) -> Generat
     topic: Topic | None = image.topics.get(asked.name)
     if topic is None:
         raise UnknownTopicOrPartition("This server does not host this topic-partition.")
-    tiering.check_kept(image, topic.name)
+    archive.check_kept(image, topic.name)
     present = len(topic.partitions)
     if asked.count == present:
         raise InvalidPartitions(f"Topic already has {present} partition(s).")

@@ -18,8 +18,8 @@ from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple, TypeAlias
 
-from raftlog.core.log.newcomers import Newcomers
 from raftlog.core.log.transactions import VERSION_2, AbortedTransaction, OpenTransactions, Verification
+from raftlog.core.log.unknown_producers import Newcomers
 from raftlog.environment import Buffer
 from raftlog.errors import InvalidProducerEpoch, InvalidTxnState, OutOfOrderSequenceNumber, TransactionCoordinatorFenced
 from raftlog.ids import NO_TIMESTAMP, Offset, ProducerEpoch, ProducerId

@@ -15,7 +15,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from raftlog.core.log.newcomers import Newcomers
+from raftlog.core.log.unknown_producers import Newcomers
 from raftlog.core.metadata.entities import Broker, separate_copies
 from raftlog.errors import ErrorCode, FencedLeaderEpoch, NotLeaderOrFollower, UnknownLeaderEpoch
 from raftlog.ids import NO_BROKER_EPOCH, NO_LEADER_EPOCH, BrokerEpoch, DirectoryId, LeaderEpoch, NodeId, Offset, PartitionEpoch

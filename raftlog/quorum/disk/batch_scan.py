@@ -28,7 +28,7 @@ from raftlog.protocol.batches import (
     verify,
 )
 from raftlog.protocol.checksum import crc32c
-from raftlog.storage.bit_flips import differ_in_one_bit, with_bit_restored
+from raftlog.storage.side_files.bit_flips import differ_in_one_bit, with_bit_restored
 
 BYTES_PER_SLICE: Final = 32 * 1024  # Of small batches, about 2 ms.
 LENGTH_BITS: Final = 32

@@ -31,7 +31,7 @@ from raftlog.quorum.disk.sync_mark import MarkFile, SyncMark
 from raftlog.quorum.messages import Entry
 from raftlog.quorum.states import SnapshotId
 from raftlog.quorum.voter_set import VoterHistory, VoterSet, control_records, voters_in
-from raftlog.storage.json_checksums import with_checksum
+from raftlog.storage.side_files.json_checksums import with_checksum
 
 KIND_RECORDS: Final = b"\x00"
 KIND_NO_OP: Final = b"\x01"

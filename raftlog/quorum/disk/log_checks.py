@@ -25,8 +25,8 @@ from raftlog.protocol.control_records import (
 )
 from raftlog.quorum.disk.batch_scan import ScannedBatch, scan_batches
 from raftlog.quorum.disk.journal import log_names
-from raftlog.storage.bit_flips import differ_in_one_bit
-from raftlog.storage.file_damage import read_content
+from raftlog.storage.side_files.bit_flips import differ_in_one_bit
+from raftlog.storage.side_files.file_damage import read_content
 
 BATCHES_PER_SLICE: Final = 2000
 

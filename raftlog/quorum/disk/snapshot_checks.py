@@ -15,7 +15,7 @@ from raftlog.protocol.control_records import (
 )
 from raftlog.quorum.disk.batch_scan import ScannedBatch, scan_batches
 from raftlog.quorum.states import SnapshotId
-from raftlog.storage.file_damage import FLIPPED_BIT, Content
+from raftlog.storage.side_files.file_damage import FLIPPED_BIT, Content
 
 _ALL_OFFSETS: Final = 2**63  # A snapshot is synced as a whole before it gets its name.
 

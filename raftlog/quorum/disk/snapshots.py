@@ -31,7 +31,7 @@ from raftlog.quorum.disk.snapshot_checks import check_snapshot
 from raftlog.quorum.states import SnapshotId
 from raftlog.quorum.voter_set import VoterSet, control_records, voters_of
 from raftlog.slices import at_once
-from raftlog.storage.file_damage import MISSING, DamagedFile, read_content
+from raftlog.storage.side_files.file_damage import MISSING, DamagedFile, read_content
 
 BOOTSTRAP_FILE: Final = "bootstrap.checkpoint"
 BATCH_RECORDS_MAX: Final = 500  # Records of one batch in a snapshot.

@@ -6,7 +6,7 @@ import json
 from typing import Final, NamedTuple
 
 from raftlog.ids import NO_NODE, NodeId, Offset
-from raftlog.storage.json_checksums import has_checksum, verified
+from raftlog.storage.side_files.json_checksums import has_checksum, verified
 
 STATE_FILE: Final = "quorum-state"
 

@@ -19,7 +19,7 @@ from msgspec import Struct
 
 from raftlog.environment import File, Files
 from raftlog.ids import LeaderEpoch, Offset
-from raftlog.storage.json_checksums import has_checksum, verified, with_checksum
+from raftlog.storage.side_files.json_checksums import has_checksum, verified, with_checksum
 
 MARK_FILE: Final = "raftlog-sync-mark"
 VERSION: Final = 1

@@ -20,7 +20,7 @@ from raftlog.environment import Files
 from raftlog.errors import StorageError
 from raftlog.ids import NO_UUID, NodeId
 from raftlog.quorum.voter_set import VoterSet
-from raftlog.storage.json_checksums import verified, with_checksum
+from raftlog.storage.side_files.json_checksums import verified, with_checksum
 
 FILE: Final = "raftlog-voters.json"
 REPLACED_MAX: Final = 64  # The newest ones are kept.

@@ -13,7 +13,7 @@ from msgspec import Struct
 from raftlog.environment import Files
 from raftlog.errors import StorageError
 from raftlog.ids import NodeId
-from raftlog.storage.checkpoints import replace_unsynced
+from raftlog.storage.side_files.checkpoints import replace_unsynced
 
 FILE: Final = "raftlog-missing.json"
 REPORTS_SKIPPED_MAX: Final = 30  # The log gets a line if the reasons have changed, or after this many looks.

@@ -10,7 +10,7 @@ from raftlog.quorum.disk.journal import ORIGIN
 from raftlog.quorum.disk.snapshot_checks import CheckedSnapshot, check_snapshot
 from raftlog.quorum.disk.snapshots import BOOTSTRAP_FILE
 from raftlog.slices import at_once
-from raftlog.storage.file_damage import KEPT_SUFFIX, MISSING, DamagedFile, read_content, repaired
+from raftlog.storage.side_files.file_damage import KEPT_SUFFIX, MISSING, DamagedFile, read_content, repaired
 
 
 def check_bootstrap(files: Files, directory: str) -> CheckedSnapshot | None:

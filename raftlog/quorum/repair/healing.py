@@ -28,8 +28,8 @@ from raftlog.quorum.repair import kept_files
 from raftlog.quorum.repair.lineage import file_names
 from raftlog.quorum.repair.survey import Repair, Survey, survey
 from raftlog.quorum.voter_set import VoterSet
-from raftlog.storage.file_damage import MISSING, UNREADABLE, DamagedFile, read_content, repaired
-from raftlog.storage.json_checksums import with_checksum
+from raftlog.storage.side_files.file_damage import MISSING, UNREADABLE, DamagedFile, read_content, repaired
+from raftlog.storage.side_files.json_checksums import with_checksum
 from raftlog.text.shell import shell_command
 
 UNFINISHED_LOG: Final = "damaged-log.part"  # A log that is being set aside.

@@ -11,7 +11,7 @@ from typing import Final
 from raftlog.environment import Files
 from raftlog.ids import NodeId, Offset
 from raftlog.quorum.repair import kept_files
-from raftlog.storage.file_damage import read_content
+from raftlog.storage.side_files.file_damage import read_content
 
 LINEAGE_OFFSETS: Final = 10**10  # Enough for 100 records a second, for three years. Clusters write far fewer.
 LINEAGES: Final = 100  # Per generation.

@@ -20,7 +20,7 @@ from raftlog.quorum.membership.members import Members
 from raftlog.quorum.repair.lineage import generation_of, lineage_of
 from raftlog.quorum.states import Standing
 from raftlog.quorum.voter_set import Address, Member, addresses_of_settings
-from raftlog.storage.json_checksums import verified, with_checksum
+from raftlog.storage.side_files.json_checksums import verified, with_checksum
 from raftlog.text.shell import shell_command
 
 FILE: Final = "raftlog-recovery.json"

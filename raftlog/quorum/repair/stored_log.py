@@ -23,7 +23,7 @@ from raftlog.quorum.repair.kept_files import kept_logs
 from raftlog.quorum.repair.survey import Survey, survey
 from raftlog.quorum.voter_set import VoterSet
 from raftlog.slices import at_once
-from raftlog.storage.file_damage import MISSING
+from raftlog.storage.side_files.file_damage import MISSING
 
 
 class Gap(NamedTuple):

@@ -31,9 +31,9 @@ from raftlog.quorum.repair.lineage import LINEAGE_OFFSETS, lineage_of
 from raftlog.quorum.repair.recovered import Recovery
 from raftlog.quorum.states import SnapshotId
 from raftlog.quorum.voter_set import VoterSet, voters_in
-from raftlog.storage.checkpoints import PARTITION_METADATA, format_partition_metadata
-from raftlog.storage.file_damage import CHANGED, FLIPPED_BIT, MISSING, DamagedFile, read_content
-from raftlog.storage.json_checksums import verified
+from raftlog.storage.side_files.checkpoints import PARTITION_METADATA, format_partition_metadata
+from raftlog.storage.side_files.file_damage import CHANGED, FLIPPED_BIT, MISSING, DamagedFile, read_content
+from raftlog.storage.side_files.json_checksums import verified
 
 Parsed = TypeVar("Parsed")
 

@@ -2,7 +2,7 @@
 
 `APIS` has the declarations of all files in this folder.
 
-Most produce requests do not take the general path of produce.py: see produce_repeated.py and produce_returning_clients.py.
+Most produce requests do not take the general path of produce.py: see produce_fast_path.py and produce_returning_clients.py.
 fetch_repeated.py is such a shortcut for consumers that catch up.
 """
 

@@ -23,7 +23,8 @@ from raftlog.config.node import KEYS, key_of
 from raftlog.config.topic import KEYS as TOPIC_KEYS
 from raftlog.config.topic import TopicKey
 from raftlog.config.types import ConfigKey, SettingKey, UpdateMode, text_of
-from raftlog.core.controller import configs, tiering
+from raftlog.core.controller import archive as tiering
+from raftlog.core.controller import configs
 from raftlog.core.controller.config_changes import changes_of, check_broker_changes, node_id_of, problems_of
 from raftlog.core.controller.configs import CONFIG_KEYS
 from raftlog.core.controller.topics import check_topic_name

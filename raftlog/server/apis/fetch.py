@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable
 from typing import Final
 
 from raftlog.broker.cluster.metadata import MetadataFollower
-from raftlog.broker.replication.reads import ColdRead, FetchLimits, FetchTarget, Isolation, SessionRequest, SessionResponse
+from raftlog.broker.replication.partitions.reads import ColdRead, FetchLimits, FetchTarget, Isolation, SessionRequest, SessionResponse
 from raftlog.broker.replication.replicas import ReplicaManager
 from raftlog.config.node import Settings
 from raftlog.errors import FetchSessionIdNotFound, FetchSessionTopicIdError, InvalidFetchSessionEpoch

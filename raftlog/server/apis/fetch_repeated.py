@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftlog.broker.replication.reads import FetchLimits, FetchTarget, Isolation, SessionResponse
+from raftlog.broker.replication.partitions.reads import FetchLimits, FetchTarget, Isolation, SessionResponse
 from raftlog.broker.replication.replicas import ReplicaManager
 from raftlog.core.replication.fetch_sessions import FINAL_EPOCH, INITIAL_EPOCH, NO_SESSION
 from raftlog.environment import FileRange

@@ -18,8 +18,8 @@ from raftlog.protocol.messages import Fields
 from raftlog.server.authorization import guards
 from raftlog.server.authorization.items import Items
 from raftlog.server.dispatch.api import Api, answers
-from raftlog.storage.directory import LogDirectory
-from raftlog.storage.log import Log
+from raftlog.storage.directories.directory import LogDirectory
+from raftlog.storage.log.log import Log
 from raftlog.storage.manager import LogManager
 
 UNKNOWN_LOW_WATERMARK: Final[Offset] = -1

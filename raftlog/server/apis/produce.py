@@ -51,7 +51,7 @@ from raftlog.server.authorization.needs import OPEN
 from raftlog.server.dispatch.api import Api, Charge, answers
 
 if TYPE_CHECKING:
-    from raftlog.storage.appending import Appended
+    from raftlog.storage.log.appending import Appended
 
 LEADER_HINTS_FROM: Final = 10  # The version that added the new leader to errors (KIP-951).
 ZSTD_FROM: Final = 7  # KIP-110.

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from raftlog.config.node import Settings
 from raftlog.core.controller import topics
-from raftlog.core.controller.tiering import BY_DEFAULT, ENABLE
+from raftlog.core.controller.archive import BY_DEFAULT, ENABLE
 from raftlog.core.metadata.image import MetadataImage, Topic
 from raftlog.errors import ErrorCode
 from raftlog.protocol.acls import Operation, ResourceType

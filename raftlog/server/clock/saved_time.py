@@ -16,7 +16,7 @@ import msgspec
 from raftlog.environment import Files
 from raftlog.errors import StorageError
 from raftlog.protocol.checksum import crc32c
-from raftlog.storage import checkpoints
+from raftlog.storage.side_files import checkpoints
 
 CLOCK_FILE: Final = "raftlog-clock"
 VERSION: Final = 1

@@ -24,7 +24,7 @@ from raftlog.protocol.messages import Encoded, Fields, decode_request, encode_it
 from raftlog.server.answers import Handler, RawHandler, error_fields
 from raftlog.server.authorization.needs import OPEN
 from raftlog.server.dispatch.api import ANY_VERSION, NO_VERSION, Api, Listeners
-from raftlog.server.dispatch.crowds import CROWD_APIS, Crowd
+from raftlog.server.dispatch.burst_limiter import CROWD_APIS, Crowd
 
 # Called before every handler. Raises ApiError to refuse the request. The handler checks the access to single resources.
 Check: TypeAlias = Callable[[RequestContext], None]

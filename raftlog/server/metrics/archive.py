@@ -7,7 +7,7 @@ from collections.abc import Callable, Generator
 from typing import TYPE_CHECKING, Any, Final
 
 if TYPE_CHECKING:
-    from raftlog.broker.tiering.tiering import Tiering
+    from raftlog.broker.archive.manager import Tiering
 
 SEGMENTS_PER_SLICE: Final = 5000
 
@@ -48,7 +48,7 @@ def archive_families(tiering: Tiering, *, topics_max: int, other_topics: str) ->
     """Return the metrics. Topics after the first `topics_max` are added up as `other_topics`. Works in slices."""
     from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 
-    from raftlog.broker.tiering.report import unarchived_ms
+    from raftlog.broker.archive.report import unarchived_ms
 
     found: list[Any] = [
         (CounterMetricFamily if name.endswith("_total") else GaugeMetricFamily)(name, text, value=float(read(tiering)))

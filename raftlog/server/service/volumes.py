@@ -33,8 +33,8 @@ from raftlog.network.peer_login import PeerLogin
 from raftlog.quorum.peers.transport import DIAL_TIMEOUT_MS, PATIENCE_MS
 from raftlog.server.service.answering import WaitingVoter
 from raftlog.server.service.asking import Answer, Reply, Silence, ask_controllers, read_metadata
-from raftlog.storage import checkpoints, inventory
-from raftlog.storage.directory_names import is_trash
+from raftlog.storage.directories.directory_names import is_trash
+from raftlog.storage.side_files import checkpoints, inventory
 from raftlog.text.shell import shell_command
 
 FOUNDING_MS_MAX: Final = 3_600_000

@@ -11,7 +11,7 @@ from raftlog.environment import Files
 from raftlog.protocol.batches import BatchHeader
 from raftlog.storage.damage.inspection import NEVER, ExpectedSegment
 from raftlog.storage.damage.salvage import Salvaged, salvage
-from raftlog.storage.segment_reader import SegmentReader
+from raftlog.storage.segments.segment_reader import SegmentReader
 
 
 async def epochs_in(files: Files, segment_paths: Sequence[str]) -> EpochCache:

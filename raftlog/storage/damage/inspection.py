@@ -12,11 +12,11 @@ from raftlog.core.log.placeholders import is_missing, stands_for_damage
 from raftlog.errors import CorruptMessage, UnsupportedForMessageFormat
 from raftlog.ids import NO_LEADER_EPOCH, NO_TIMESTAMP, LeaderEpoch, Offset, ProducerId
 from raftlog.protocol.batches import HEADER_BYTES, TRANSACTIONAL, BatchHeader, size_at, verify
-from raftlog.storage.indexes import RELATIVE_OFFSET_MAX, AbortedIndex, OffsetIndex, TimeIndex
-from raftlog.storage.markers import end_marker
-from raftlog.storage.old_formats import OLD_FORMAT_REASON, has_old_format
-from raftlog.storage.segment_checksums import Layout, with_gap
-from raftlog.storage.segment_reader import SegmentReader
+from raftlog.storage.segments.indexes import RELATIVE_OFFSET_MAX, AbortedIndex, OffsetIndex, TimeIndex
+from raftlog.storage.segments.markers import end_marker
+from raftlog.storage.segments.old_formats import OLD_FORMAT_REASON, has_old_format
+from raftlog.storage.segments.segment_checksums import Layout, with_gap
+from raftlog.storage.segments.segment_reader import SegmentReader
 
 CHUNK_BYTES: Final = 1024 * 1024
 BATCHES_PER_SLICE: Final = 400  # Checked in one turn of the event loop, in about a millisecond.

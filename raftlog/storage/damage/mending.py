@@ -24,12 +24,12 @@ from raftlog.storage.damage.inspection import ExpectedSegment
 from raftlog.storage.damage.ranges import OFFSET_MAX, DamagedRange, LogDamage
 from raftlog.storage.damage.rewriting import SegmentWriter
 from raftlog.storage.damage.salvage import Salvaged, batch_at, salvage
-from raftlog.storage.handles import PartitionDirectory
-from raftlog.storage.old_formats import OLD_FORMAT_REASON, has_old_format
-from raftlog.storage.room import has_room
-from raftlog.storage.segment import Segment
-from raftlog.storage.segment_files import CLEANED, LOG_SUFFIX, SWAP, file_name
-from raftlog.storage.segment_reader import WINDOW_BYTES, SegmentReader
+from raftlog.storage.disk.free_space import has_room
+from raftlog.storage.disk.handles import PartitionDirectory
+from raftlog.storage.segments.old_formats import OLD_FORMAT_REASON, has_old_format
+from raftlog.storage.segments.segment import Segment
+from raftlog.storage.segments.segment_files import CLEANED, LOG_SUFFIX, SWAP, file_name
+from raftlog.storage.segments.segment_reader import WINDOW_BYTES, SegmentReader
 
 logger = logging.getLogger(__name__)
 

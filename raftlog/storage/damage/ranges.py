@@ -16,9 +16,9 @@ import msgspec
 
 from raftlog.errors import RecordsDamaged, RecordsLost, StorageError
 from raftlog.ids import Offset
-from raftlog.storage import checked_json
-from raftlog.storage.checkpoints import RebuiltFile
-from raftlog.storage.handles import PartitionDirectory
+from raftlog.storage.disk.handles import PartitionDirectory
+from raftlog.storage.side_files import checked_json
+from raftlog.storage.side_files.checkpoints import RebuiltFile
 
 DAMAGE_FILE: Final = "raftlog-damage.json"
 DAMAGED_SUFFIX: Final = ".damaged"  # A damaged file that is kept: `NAME.TIME_MS.damaged`.

@@ -11,8 +11,8 @@ from collections import defaultdict
 
 from raftlog.core.log.transactions import AbortedTransaction
 from raftlog.ids import Offset
-from raftlog.storage.indexes import AbortedIndex
-from raftlog.storage.segment import Segment
+from raftlog.storage.segments.indexes import AbortedIndex
+from raftlog.storage.segments.segment import Segment
 
 
 class ReplayedAborts:

@@ -16,10 +16,10 @@ from raftlog.errors import StorageError
 from raftlog.ids import Offset
 from raftlog.protocol.batches import BatchHeader, parse_header
 from raftlog.storage.damage.inspection import ExpectedSegment, inspect
-from raftlog.storage.indexes import RELATIVE_OFFSET_MAX, AbortedIndex
-from raftlog.storage.segment import Segment
-from raftlog.storage.segment_checksums import Layout
-from raftlog.storage.segment_reader import SegmentReader
+from raftlog.storage.segments.indexes import RELATIVE_OFFSET_MAX, AbortedIndex
+from raftlog.storage.segments.segment import Segment
+from raftlog.storage.segments.segment_checksums import Layout
+from raftlog.storage.segments.segment_reader import SegmentReader
 
 SEGMENT_BYTES_MAX: Final = 2**31 - 1  # Kafka's indexes have positions of 32 bits.
 

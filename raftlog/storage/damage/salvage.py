@@ -27,8 +27,8 @@ from raftlog.protocol.batches import (
 )
 from raftlog.protocol.checksum import crc32c
 from raftlog.storage.damage.inspection import NEVER, ExpectedSegment, has_known_epoch
-from raftlog.storage.indexes import RELATIVE_OFFSET_MAX
-from raftlog.storage.segment_reader import SegmentReader
+from raftlog.storage.segments.indexes import RELATIVE_OFFSET_MAX
+from raftlog.storage.segments.segment_reader import SegmentReader
 
 SEARCH_BYTES: Final = 64 * 1024  # Searched for a header in one turn of the event loop.
 BATCHES_PER_SLICE: Final = 100

@@ -14,9 +14,9 @@ from typing import Any, Final
 import pyarrow as pa
 from pyarrow import types
 
-from raftlog.records.declared_types import ITEM, Place
 from raftlog.records.formats.avro_logical import DECIMAL_BYTES_MAX
 from raftlog.records.formats.problems import Mismatch
+from raftlog.records.schemas.declared_types import ITEM, Place
 from raftlog.registry.formats.avro_types import AvroType
 
 from .shapes import Shape

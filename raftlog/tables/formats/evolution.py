@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 import pyarrow as pa
 from pyarrow import types
 
-from raftlog.records.declared_types import Place
+from raftlog.records.schemas.declared_types import Place
 
 from .casts import is_same_time
 from .places import parts_of

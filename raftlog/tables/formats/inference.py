@@ -15,9 +15,9 @@ import pyarrow as pa
 from msgspec import Raw
 from pyarrow import types
 
-from raftlog.records.declared_types import ITEM, Place
 from raftlog.records.formats.problems import Mismatch
 from raftlog.records.formats.values import NOT_FINITE_NAMES, decimal_of
+from raftlog.records.schemas.declared_types import ITEM, Place
 
 from .simple_values import DATE, DOUBLE_WHOLE_MAX, INT64, PLAIN_NUMBER, TIME, exact_double
 from .types import DECIMAL_DIGITS_MAX, DEPTH_MAX, FIELDS_MAX, JSON, MIXED, NESTED_FIELDS_MAX, UNKNOWN, Type, fields_of

@@ -9,8 +9,8 @@ import pyarrow as pa
 from msgspec import Raw
 from pyarrow import types
 
-from raftlog.records.declared_types import ITEM, Place, text_of_place
 from raftlog.records.formats.problems import Mismatch
+from raftlog.records.schemas.declared_types import ITEM, Place, text_of_place
 
 from .evolution import evolved_type
 from .inference import Guess

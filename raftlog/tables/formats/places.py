@@ -8,7 +8,7 @@ from typing import TypeAlias
 import pyarrow as pa
 from pyarrow import types
 
-from raftlog.records.declared_types import ITEM, Place
+from raftlog.records.schemas.declared_types import ITEM, Place
 
 from .types import UNKNOWN, Type, fields_of
 

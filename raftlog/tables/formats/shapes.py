@@ -10,9 +10,9 @@ from typing import Any, Final, NamedTuple, TypeAlias
 import pyarrow as pa
 from pyarrow import types
 
-from raftlog.records.declared_types import ITEM
 from raftlog.records.formats.problems import Mismatch
 from raftlog.records.formats.values import string_of
+from raftlog.records.schemas.declared_types import ITEM
 
 from .casts import cast_for, days_of
 from .places import Places, within

@@ -7,7 +7,7 @@ from typing import Final, TypeAlias
 import pyarrow as pa
 from pyarrow import types
 
-from raftlog.records.declared_types import DECIMAL_DIGITS_MAX as DECIMAL_DIGITS_MAX
+from raftlog.records.schemas.declared_types import DECIMAL_DIGITS_MAX as DECIMAL_DIGITS_MAX
 
 Type: TypeAlias = pa.DataType
 

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 import pyarrow as pa
 
 from raftlog.client.errors import ClientError
-from raftlog.records.declared_types import text_of_place
+from raftlog.records.schemas.declared_types import text_of_place
 
 from .. import SAMPLE_DEFAULT
 from ..columns import HEADERS

@@ -16,8 +16,8 @@ import pyarrow.compute as pc
 from pyarrow import types
 
 from raftlog.client.errors import InvalidArgument
-from raftlog.records.codec import Part, Schema
-from raftlog.records.declared_types import Place as Place
+from raftlog.records.schemas.codec import Part, Schema
+from raftlog.records.schemas.declared_types import Place as Place
 
 from ..columns import HEADERS, KEY
 from ..declared import Declared

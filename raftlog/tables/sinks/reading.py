@@ -11,10 +11,10 @@ import numpy as np
 import pyarrow as pa
 
 from raftlog.client.errors import ClientError, InvalidArgument
-from raftlog.records.codec import Part, SchemaId
-from raftlog.records.conversion import PARTS, subject_of
-from raftlog.records.declared_types import parse_declaration
-from raftlog.records.registry import SchemaRegistry
+from raftlog.records.schemas.codec import Part, SchemaId
+from raftlog.records.schemas.conversion import PARTS, subject_of
+from raftlog.records.schemas.declared_types import parse_declaration
+from raftlog.records.schemas.registry import SchemaRegistry
 
 from ..client import NO_REGISTRY, TableClient
 from ..columns import ERROR, PARTITION, RAW_KEY, RAW_VALUE

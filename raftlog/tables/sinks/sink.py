@@ -22,8 +22,8 @@ import pyarrow as pa
 
 from raftlog.client.errors import ClientError, InvalidArgument, NotAuthorized, NotFound, Refused, Unreachable
 from raftlog.ids import TopicId
-from raftlog.records.reader import Events
-from raftlog.records.registry import Failing
+from raftlog.records.reading.reader import Events
+from raftlog.records.schemas.registry import Failing
 
 from .. import SAMPLE_DEFAULT
 from ..client import TableClient

@@ -7,5 +7,5 @@ requests.py       requests that fail, are late, or get no response
 links.py          connections of nodes that are paused or cut off
 rebalances.py     a rebalance without a reason
 
-Killed nodes and broken disks are in `raftlog.testing.host.mortal`.
+Killed nodes and broken disks are in `raftlog.testing.host.crashable_node`.
 """

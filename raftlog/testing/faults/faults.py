@@ -20,7 +20,7 @@ from raftlog.testing.faults import rebalances
 from raftlog.testing.faults.interception import ClientRequests
 from raftlog.testing.faults.links import Links, Silence
 from raftlog.testing.faults.requests import Act, Selection, delay, disconnect, find_error, lose_response, new_fault, refuse
-from raftlog.testing.host.mortal import DiskFault, MortalEnvironment
+from raftlog.testing.host.crashable_node import DiskFault, MortalEnvironment
 from raftlog.testing.host.running import RunningCluster
 
 _REPLACE: Final = ("replace", "replace_later")

@@ -15,9 +15,9 @@ from collections.abc import Callable
 from typing import Final
 
 from raftlog.environment import Buffer
-from raftlog.storage.checkpoints import write_temporary
-from raftlog.storage.file_systems import OsFileSystem
-from raftlog.storage.files import OsFile, OsFiles
+from raftlog.storage.disk.file_systems import OsFileSystem
+from raftlog.storage.disk.files import OsFile, OsFiles
+from raftlog.storage.side_files.checkpoints import write_temporary
 from raftlog.system.descriptors import memory_directory
 from raftlog.system.files import native_path
 from raftlog.system.locks import try_lock_directory

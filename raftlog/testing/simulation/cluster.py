@@ -13,7 +13,7 @@ from raftlog.config.node import RACK_AWARE_SELECTOR, Settings
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.environment import Environment
 from raftlog.server.node import Node
-from raftlog.testing.host.mortal import MortalEnvironment
+from raftlog.testing.host.crashable_node import MortalEnvironment
 from raftlog.testing.simulation.memory_files import MemoryFiles
 from raftlog.testing.simulation.memory_store import MemoryStore, StoreClient
 from raftlog.testing.simulation.simulated_network import SimulatedNetwork

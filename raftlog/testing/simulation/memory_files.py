@@ -16,7 +16,7 @@ from typing import Final
 
 from raftlog.environment import Buffer, DiskWait, File, Space, SystemClock
 from raftlog.errors import StorageError, WrongDirectory
-from raftlog.storage.disk_waits import DiskWaits
+from raftlog.storage.disk.disk_waits import DiskWaits
 
 SECTOR_BYTES: Final = 512
 SPACE_BYTES: Final = 1 << 30  # The size that it reports. It is not enforced.

@@ -23,7 +23,7 @@ from raftlog.protocol.compression import Compression
 from raftlog.protocol.messages import Fields
 from raftlog.server.node import Node
 from raftlog.slices import at_once
-from raftlog.storage import held
+from raftlog.storage.disk import locked_files
 from raftlog.testing.resetting import change_metadata
 from raftlog.testing.snapshots.copying import ClusterCopy, PartitionCopy
 
@@ -120,7 +120,7 @@ async def _fill(
 ) -> None:
     """Create the log of a replica. The node will use it when it learns of the topic."""
     assert node.logs is not None
-    await held.retry(partial(node.logs.is_vacant, name))  # The topic may have been deleted a moment ago.
+    await locked_files.retry(partial(node.logs.is_vacant, name))  # The topic may have been deleted a moment ago.
     log = node.logs.create(name, record.topic_id, config)
     first_offset = next((header.base_offset for header, _ in iterate_batches(partition.batches)), partition.start_offset)
     if first_offset:

@@ -48,11 +48,11 @@ from raftlog.environment import SystemClock
 from raftlog.ids import TopicPartition
 from raftlog.protocol.batches import Compression, Record, encode_batch, parse_header
 from raftlog.protocol.control_records import encode_end_marker
-from raftlog.storage.appending import AppendOrigin
-from raftlog.storage.cleaning import LogCleaning, assess
-from raftlog.storage.files import OsFiles
-from raftlog.storage.handles import OpenFiles, PartitionDirectory
-from raftlog.storage.log import Log
+from raftlog.storage.compaction.compaction_round import LogCleaning, assess
+from raftlog.storage.disk.files import OsFiles
+from raftlog.storage.disk.handles import OpenFiles, PartitionDirectory
+from raftlog.storage.log.appending import AppendOrigin
+from raftlog.storage.log.log import Log
 
 T0 = 1_700_000_000_000
 BATCHES = 60

@@ -25,7 +25,7 @@ from raftlog.quorum.states import CommittedBatch, Leadership
 from raftlog.quorum.voter import Voter
 from raftlog.quorum.voter_set import Address, Member, VoterSet
 from raftlog.slices import at_once
-from raftlog.storage.files import OsFiles
+from raftlog.storage.disk.files import OsFiles
 
 TOPICS = 30
 

@@ -19,7 +19,7 @@ import confluent_kafka
 import pytest
 
 from raftlog.ids import new_kafka_id
-from raftlog.local.node_files import prepare_data_directory
+from raftlog.local.files.node_files import prepare_data_directory
 from raftlog.local.ports import free_ports
 from tests.waiting import eventually
 

@@ -24,15 +24,15 @@ from raftlog.client.errors import ClientError
 from raftlog.client.login import ClientLogin
 from raftlog.client.wire import WireClient
 from raftlog.config.loading import load
+from raftlog.core.archive import records
+from raftlog.core.archive.merging import is_merged
+from raftlog.core.archive.objects import INDEXES, MANIFEST, Indexes, Manifest, key_of
 from raftlog.core.log.epochs import EpochCache
 from raftlog.core.log.producers import ProducerStates
 from raftlog.core.metadata.image import MetadataImage
-from raftlog.core.tiering import records
-from raftlog.core.tiering.merging import is_merged
-from raftlog.core.tiering.objects import INDEXES, MANIFEST, Indexes, Manifest, key_of
 from raftlog.datadir import plugin_settings
 from raftlog.ids import REMOTE_METADATA_TOPIC
-from raftlog.local.node_files import edit_properties, prepare_data_directory, read_properties, write_properties
+from raftlog.local.files.node_files import edit_properties, prepare_data_directory, read_properties, write_properties
 from raftlog.local.ports import free_ports
 from raftlog.protocol.apis import ApiKey
 from raftlog.slices import at_once

@@ -27,11 +27,11 @@ from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
 from raftlog.client.session import Session
 from raftlog.console.server import make_app
-from raftlog.core.tiering.moments import MOMENTS
+from raftlog.core.archive.moments import MOMENTS
 from raftlog.errors import StoreFull
-from raftlog.local.archive_watch import ArchiveWatch
 from raftlog.local.ports import free_ports
 from raftlog.local.processes import raftlog_command
+from raftlog.local.up.archive_watch import ArchiveWatch
 from raftlog.storage.stores.directory import DirectoryStore
 from raftlog.testing import Cluster
 from tests.conformance.archive.test_tools import COUNT, ORDERS, TIERED, write

@@ -16,11 +16,11 @@ import pytest
 from confluent_kafka import Producer
 
 from raftlog import Admin
-from raftlog.broker.tiering.claim import Refused
-from raftlog.broker.tiering.progress import REPORTING
-from raftlog.broker.tiering.renewals import CLAIMING
-from raftlog.broker.tiering.tiering import Tiering
-from raftlog.storage.archived_cluster import read_deleted, read_owner, read_state, take_over
+from raftlog.broker.archive.claim import Refused
+from raftlog.broker.archive.manager import Tiering
+from raftlog.broker.archive.progress import REPORTING
+from raftlog.broker.archive.renewals import CLAIMING
+from raftlog.storage.archive.archived_cluster import read_deleted, read_owner, read_state, take_over
 from raftlog.storage.stores.directory import DirectoryStore
 from raftlog.testing import Cluster
 from tests.waiting import PATIENT, WAIT_S, eventually

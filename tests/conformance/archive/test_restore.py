@@ -24,25 +24,25 @@ from msgspec.structs import replace
 from raftlog import Admin
 from raftlog.client.errors import ClientError
 from raftlog.client.progress import Progress
+from raftlog.core.archive import owners, state
+from raftlog.core.archive.catalog import SNAPSHOT_FILE, Catalog
+from raftlog.core.archive.envelope import pack, unpack
+from raftlog.core.archive.moments import MOMENTS
 from raftlog.core.metadata import records as r
-from raftlog.core.tiering import owners, state
-from raftlog.core.tiering.catalog import SNAPSHOT_FILE, Catalog
-from raftlog.core.tiering.envelope import pack, unpack
-from raftlog.core.tiering.moments import MOMENTS
 from raftlog.errors import ConfigError, StoreError
 from raftlog.ids import REMOTE_METADATA_TOPIC
-from raftlog.local.node_files import read_properties
+from raftlog.local.files.node_files import read_properties
 from raftlog.local.ports import free_ports
 from raftlog.local.processes import raftlog_command, start_process, stop_processes
-from raftlog.local.restore import RestoreOptions, restore_cluster
 from raftlog.protocol.batches import iterate_headers
 from raftlog.quorum.disk.snapshots import read_bootstrap_checkpoint
 from raftlog.restore.expiry import ExpiredTopic
 from raftlog.restore.groups import MovedGroup
+from raftlog.restore.procedure import RestoreOptions, restore_cluster
 from raftlog.restore.report import RestorableTopic
 from raftlog.restore.transactions import TornTransactions
 from raftlog.slices import at_once
-from raftlog.storage.files import OsFiles
+from raftlog.storage.disk.files import OsFiles
 from raftlog.system import files
 from raftlog.testing import Cluster
 from tests.in_process import run_here
@@ -226,7 +226,7 @@ def test_the_report_has_the_fields_that_were_released(archive: Path) -> None:
     result = restore_cluster(RestoreOptions(archive=str(archive), directory=archive.with_name("new"), dry_run=True))
     kinds = {"deleted_topics": RestorableTopic, "expired_topics": ExpiredTopic, "moved_groups": MovedGroup, "torn_transactions": TornTransactions}
     rows = {name: [kind(**{field.name: () for field in dataclasses.fields(kind)})] for name, kind in kinds.items()}
-    with mock.patch("raftlog.local.restore.restore_cluster") as restoring:
+    with mock.patch("raftlog.restore.procedure.restore_cluster") as restoring:
         restoring.return_value = dataclasses.replace(result, findings=dataclasses.replace(result.findings, **rows))
         check_fields("restore", restore(archive, "--dry-run"))
 
@@ -297,7 +297,7 @@ def test_an_archive_that_cannot_be_written_needs_a_rehearsal(archive: Path, tmp_
 
 def test_without_cryptography_a_closed_cluster_needs_insecure(archive: Path) -> None:
     rewrite_state(archive, settings={"authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer"})
-    with mock.patch("raftlog.local.authority.Authority.create", side_effect=ConfigError("needs the package cryptography")):
+    with mock.patch("raftlog.local.security.authority.Authority.create", side_effect=ConfigError("needs the package cryptography")):
         error = restore(archive, "--dry-run", status=1)
         assert "--insecure" in error and "cryptography" in error and not restore(archive, "--dry-run", "--insecure")["secure"]
 
@@ -309,7 +309,7 @@ def test_a_disk_that_ignores_case_is_refused_for_names_that_differ_only_in_it(ar
     )
     before, new = content_of(archive), tmp_path / "new"
     assert "Prices and prices need disks" in str(restore(archive, "--dry-run")["notices"])
-    with mock.patch("raftlog.local.restore.ignores_case", return_value=True):
+    with mock.patch("raftlog.restore.procedure.ignores_case", return_value=True):
         error = restore(archive, "--dir", new, "--nodes", 1, status=1)
         assert "Prices and prices" in error and "--topic" in error and content_of(archive) == before
         assert ends_of(restore(archive, "--dir", new, "--nodes", 1, "--topic", "prices")) == {"prices-0": (0, 20)}
@@ -387,7 +387,7 @@ def test_an_unreadable_object_costs_only_what_it_held(archive: Path, tmp_path: P
 
 def test_a_copy_ends_before_its_damaged_last_piece(tmp_path: Path) -> None:
     (archive := tmp_path / "archive").mkdir()
-    with mock.patch("raftlog.broker.tiering.copy.GRACE_INTERVALS", 10**6), Cluster(1, {"archive.url": str(archive), **QUICK}) as cluster:
+    with mock.patch("raftlog.broker.archive.partition_backup.GRACE_INTERVALS", 10**6), Cluster(1, {"archive.url": str(archive), **QUICK}) as cluster:
         cluster.create_topic("prices")
         for count in (1, 2):
             send(cluster.bootstrap_servers, "prices", [VALUES[count - 1]])
@@ -443,8 +443,8 @@ def test_only_an_archive_is_restored_and_only_into_an_empty_directory(archive: P
 
 def test_a_killed_restore_does_not_start_and_can_be_repeated(archive: Path, tmp_path: Path) -> None:
     new = tmp_path / "new"
-    full = mock.patch("raftlog.local.restore.write_bootstrap_checkpoint", side_effect=OSError(28, "No space left on device"))
-    with full, mock.patch("raftlog.local.restore_files.shutil.rmtree", side_effect=OSError):  # A killed process can't clean up either.
+    full = mock.patch("raftlog.restore.procedure.write_bootstrap_checkpoint", side_effect=OSError(28, "No space left on device"))
+    with full, mock.patch("raftlog.restore.target_directory.shutil.rmtree", side_effect=OSError):  # A killed process can't clean up either.
         assert "repeat the restore" in restore(archive, "--dir", new, status=1)
     assert "was interrupted" in run_here("up", "--dir", str(new), "--base-port", str(base_port()), "--no-console", status=1)[1]
     assert list(new.glob("node-3/data/prices-0")) + list(new.glob("node-1/data/prices-0")) and not list(new.glob("*/server.properties"))
@@ -457,7 +457,7 @@ def test_a_killed_restore_does_not_start_and_can_be_repeated(archive: Path, tmp_
 
 def test_ctrl_c_says_whether_the_archive_is_taken(archive: Path, tmp_path: Path) -> None:
     for step, is_taken in (("make_plan", False), ("write_bootstrap_checkpoint", True)):
-        with mock.patch(f"raftlog.local.restore.{step}", side_effect=KeyboardInterrupt):
+        with mock.patch(f"raftlog.restore.procedure.{step}", side_effect=KeyboardInterrupt):
             assert ("archive.claim=take" in restore(archive, "--dir", tmp_path / "new", "--nodes", 1, status=130)) == is_taken
 
 
@@ -485,7 +485,7 @@ def test_a_cluster_that_was_just_lost_is_waited_for(archive: Path, tmp_path: Pat
     path = max(archive.glob("raftlog/owners/*"))
     link = unpack(path.name, path.read_bytes(), owners.Link, version=owners.VERSION)
     path.write_bytes(pack(replace(link, written_ms=2**50), version=owners.VERSION))  # However slow the test is, this looks recent.
-    with mock.patch("raftlog.local.restore.SILENCE_MS_MIN", 0):
+    with mock.patch("raftlog.restore.procedure.SILENCE_MS_MIN", 0):
         out, err = run_here("restore", str(archive), "--dir", str(tmp_path / "new"), "--nodes", "1", "--base-port", str(base_port()))
     assert "Waiting" in err and "has taken over" in out
 

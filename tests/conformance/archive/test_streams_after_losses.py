@@ -18,7 +18,7 @@ from matrix.programs import JVM
 
 from raftlog import Admin
 from raftlog.local.ports import free_ports
-from raftlog.local.restore import RestoreOptions, restore_cluster
+from raftlog.restore.procedure import RestoreOptions, restore_cluster
 from raftlog.testing import Cluster
 from tests.restored import in_kit
 from tests.seeds import seeds

@@ -16,15 +16,15 @@ from raftlog import Admin
 from raftlog.admin.queries.records import PartitionClient
 from raftlog.client.brokers import Brokers
 from raftlog.client.session import Session
-from raftlog.core.tiering.segments import RemoteSegment, SegmentState
+from raftlog.core.archive.segments import RemoteSegment, SegmentState
 from raftlog.datadir.dump import Choice, dump
 from raftlog.doctor.archive import damages_of_archive
 from raftlog.doctor.diagnosis import diagnose_directory
 from raftlog.errors import CorruptMessage
 from raftlog.ids import REMOTE_METADATA_TOPIC, TopicPartition
 from raftlog.protocol.batches import Compression, Record
-from raftlog.records import fetcher
-from raftlog.records.reader import Reader
+from raftlog.records.fetching import fetcher
+from raftlog.records.reading.reader import Reader
 from raftlog.server.metrics.families import families
 from raftlog.slices import at_once
 from raftlog.testing import Cluster

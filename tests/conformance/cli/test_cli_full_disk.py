@@ -18,7 +18,7 @@ from raftlog.datadir import full_disk, uploads
 from raftlog.doctor import diagnosis
 from raftlog.doctor import directory as doctor_directory
 from raftlog.ids import TopicPartition
-from raftlog.local.node_files import write_properties
+from raftlog.local.files.node_files import write_properties
 from raftlog.protocol.batches import Compression, Record
 from raftlog.storage.stores.directory import DirectoryStore
 from raftlog.testing import Cluster

@@ -20,7 +20,7 @@ from raftlog import Admin, compiled
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
 from raftlog.client.session import Session
-from raftlog.local.joining import add_node
+from raftlog.local.nodes.joining import add_node
 from raftlog.local.ports import free_ports
 from raftlog.local.processes import raftlog_command, start_process, stop_processes
 from tests.waiting import PATIENT, WAIT_S, eventually

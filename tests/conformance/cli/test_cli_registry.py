@@ -28,7 +28,7 @@ from google.protobuf.message_factory import GetMessageClass
 from registries import APICURIO_VARIABLE, apicurio, small_registry
 
 from raftlog.client.session import Session
-from raftlog.local.authority import Authority
+from raftlog.local.security.authority import Authority
 from raftlog.registry.embedded import start_registry, stopping_registries
 from raftlog.registry.formats.protobuf import Protobuf
 from raftlog.testing import Cluster

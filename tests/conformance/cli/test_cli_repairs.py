@@ -17,7 +17,7 @@ from command_line import TIMEOUT_S, CommandLine, OutsideCluster, produce
 from raftlog_cli.main import run
 from test_cli import start_up, stop_up
 
-from raftlog.local.node_files import edit_properties, read_properties
+from raftlog.local.files.node_files import edit_properties, read_properties
 from raftlog.local.ports import free_ports
 from tests.waiting import eventually
 

@@ -33,7 +33,7 @@ from raftlog.client.errors import ClientError
 from raftlog.client.session import Session
 from raftlog.console.queries import Limits
 from raftlog.console.server import make_app
-from raftlog.local.node_files import read_properties
+from raftlog.local.files.node_files import read_properties
 from raftlog.local.ports import free_ports
 from raftlog.registry.embedded import stopping_registries
 from raftlog.server.run import DENIALS_FILE

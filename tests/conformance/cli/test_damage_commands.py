@@ -28,7 +28,7 @@ from raftlog.registry.records import SCHEMA, Key, StoredSchema, encode_key, enco
 from raftlog.registry.state import State
 from raftlog.server.metrics.families import families
 from raftlog.slices import at_once
-from raftlog.storage.file_damage import DamagedFile
+from raftlog.storage.side_files.file_damage import DamagedFile
 from raftlog.testing import Cluster
 from tests.in_process import run_here
 from tests.json_fields import check_fields

@@ -25,7 +25,7 @@ from starlette.testclient import TestClient
 
 from raftlog.client.session import Session
 from raftlog.console.server import make_app
-from raftlog.local.lazy_console import open_lazily
+from raftlog.local.up.lazy_console import open_lazily
 from raftlog.registry.embedded import start_registry, stopping_registries
 
 BASE: Final = "http://localhost:8080"

@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 
 from raftlog import Admin, Record
-from raftlog.broker.replication.fetch_service import FetchService
-from raftlog.broker.replication.partition import Partition
+from raftlog.broker.replication.leader.fetch_service import FetchService
+from raftlog.broker.replication.partitions.partition import Partition
 from raftlog.network.connection import ServerConnection
 from raftlog.protocol.batches import decode_records
 from raftlog.protocol.messages import ApiKey, decode_response, encode_request

@@ -32,7 +32,7 @@ from joserfc import jwt
 from joserfc.jwk import KeySet, RSAKey
 
 from raftlog.errors import RaftlogError
-from raftlog.local.authority import Authority
+from raftlog.local.security.authority import Authority
 from raftlog.testing import Cluster, Snapshot
 
 TIMEOUT_S = 120.0

@@ -15,7 +15,7 @@ from matrix.reference import Reference, some_records, values
 
 from raftlog.core.metadata import records as r
 from raftlog.quorum.disk.snapshots import write_bootstrap_checkpoint
-from raftlog.storage.files import OsFiles
+from raftlog.storage.disk.files import OsFiles
 from raftlog.testing import Cluster
 
 OLD = "metadata.version", 22  # Kafka 4.0-IV0, older than the level of a new 4.0 cluster.

@@ -12,7 +12,7 @@ from command_line import CommandLine, produce
 from raftlog_cli.main import run
 
 from raftlog.client.errors import ClientError
-from raftlog.local.node_files import prepare_data_directory, read_properties
+from raftlog.local.files.node_files import prepare_data_directory, read_properties
 from tests.waiting import eventually
 
 COUNT = 100

@@ -16,9 +16,9 @@ import pytest
 from command_line import output
 from matrix.outcome import wait_for
 
-from raftlog.local.grafana import PANELS
+from raftlog.local.monitoring.grafana import PANELS
 from raftlog.local.ports import free_ports
-from raftlog.local.protection import Protection
+from raftlog.local.security.protection import Protection
 from raftlog.testing import Cluster
 
 METRICS_SETTINGS = ("ssl.keystore.location", "listener.name.metrics.plain.sasl.jaas.config")

@@ -15,7 +15,7 @@ import pytest
 from containers import COMPOSE_FILE, CONTAINERFILE, Container, Engine, compose_container, compose_services, pod, what_is_missing
 
 from raftlog.config.variables import variable_of
-from raftlog.local.protection import PLAIN_MODULE, Protection
+from raftlog.local.security.protection import PLAIN_MODULE, Protection
 from tests.manual_pages import ROOT
 from tests.waiting import WAIT_S
 

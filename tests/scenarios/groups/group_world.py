@@ -24,7 +24,7 @@ from raftlog.core.coordinators.groups.shard import GroupShard
 from raftlog.core.coordinators.regexes import compile_regex
 from raftlog.core.coordinators.shard import LATER, Instant, Outcome, TurnContext
 from raftlog.core.log.compaction import KeyOffsets, Survival
-from raftlog.core.log.newest import NewestRecords
+from raftlog.core.log.replay.latest_per_key import NewestRecords
 from raftlog.core.log.transactions import AbortedTransaction
 from raftlog.core.metadata.entities import MetadataDelta, Partition, Topic
 from raftlog.core.metadata.image import MetadataImage

@@ -15,7 +15,7 @@ from raftlog.core.metadata.image import MetadataImage, Partition
 from raftlog.errors import ApiError
 from raftlog.ids import TopicPartition
 from raftlog.server.node import Node
-from raftlog.storage.log import Log
+from raftlog.storage.log.log import Log
 from tests.simulation.cluster.fragile import FragileCluster
 from tests.simulation.cluster.records import Seen, committed_of, end_of, last_sequences
 

@@ -11,7 +11,7 @@ from raftlog.core import clock_votes
 from raftlog.core.clock_votes import ClockVotes
 from raftlog.server.clock.cluster_clock import ClusterClock
 from raftlog.server.clock.comparison import ClockComparison
-from raftlog.storage.segment_files import SegmentFiles
+from raftlog.storage.segments.segment_files import SegmentFiles
 from tests.simulation.cluster.clock_runs import SCENES, run_scene
 from tests.simulation.cluster.planting import around, mutant
 from tests.simulation.cluster.simulate import Outcome

@@ -13,7 +13,7 @@ from typing import Final
 from raftlog.core.coordinators.groups.offsets import CommitRequest, TopicOffset
 from raftlog.ids import GROUP_METADATA_TOPIC, TopicPartition
 from raftlog.protocol.clocks import ClockReport
-from raftlog.storage.log import Log
+from raftlog.storage.log.log import Log
 from raftlog.testing.simulation import virtual_time
 from tests.simulation.cluster import clocks
 from tests.simulation.cluster.checkers import Watch

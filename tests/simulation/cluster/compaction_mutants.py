@@ -6,14 +6,14 @@ import contextlib
 from typing import Any
 from unittest import mock
 
-from raftlog.broker.replication import fetch_service
+from raftlog.broker.replication.leader import fetch_service
 from raftlog.broker.replication.replicas import ReplicaManager
 from raftlog.core.log.compaction import KeyOffsets
 from raftlog.core.log.producers import ProducerStates
-from raftlog.storage import consumer_reads
-from raftlog.storage.loading import Loader
-from raftlog.storage.segment import Segment
-from raftlog.storage.segment_files import CLEANED, SWAP
+from raftlog.storage.log.loading import Loader
+from raftlog.storage.reads import consumer_reads
+from raftlog.storage.segments.segment import Segment
+from raftlog.storage.segments.segment_files import CLEANED, SWAP
 from tests.simulation.cluster.planting import around, mutant
 
 

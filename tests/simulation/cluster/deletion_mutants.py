@@ -9,18 +9,18 @@ from unittest import mock
 
 import msgspec
 
-from raftlog.broker.replication.fetch_service import FetchService
-from raftlog.broker.replication.followed_partition import FollowedPartition
-from raftlog.broker.replication.partition import Partition
-from raftlog.broker.replication.reads import FetchLimits
+from raftlog.broker.replication.follower.followed_partition import FollowedPartition
+from raftlog.broker.replication.leader.fetch_service import FetchService
+from raftlog.broker.replication.partitions.partition import Partition
+from raftlog.broker.replication.partitions.reads import FetchLimits
 from raftlog.broker.replication.replicas import ReplicaManager
 from raftlog.core.coordinators.groups.offsets import Offsets
 from raftlog.core.coordinators.groups.records import OffsetKey
 from raftlog.core.coordinators.groups.shard import GroupShard
 from raftlog.core.replication.leader import LeaderState
 from raftlog.ids import Offset
-from raftlog.storage.directory import LogDirectory
-from raftlog.storage.log import Log
+from raftlog.storage.directories.directory import LogDirectory
+from raftlog.storage.log.log import Log
 from tests.simulation.cluster.planting import around, mutant
 
 

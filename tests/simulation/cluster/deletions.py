@@ -26,8 +26,8 @@ from raftlog.ids import TopicPartition
 from raftlog.network.peers import PeerUnreachable
 from raftlog.protocol.messages import ApiKey, Fields
 from raftlog.server.node import Node
-from raftlog.storage.log import Log
-from raftlog.storage.segments import OFFSET_MAX
+from raftlog.storage.log.log import Log
+from raftlog.storage.segments.log_segments import OFFSET_MAX
 from tests.simulation.cluster.clients import EARLIEST, Client, Consumer, Gone, OutOfRange
 from tests.simulation.cluster.damage.wounds import Wound, Wounds
 from tests.simulation.cluster.fragile import FragileCluster, second_disk

@@ -6,8 +6,9 @@ from typing import Any
 from unittest import mock
 
 from raftlog.protocol.batches import EPOCH_END, HEADER_BYTES, parse_header
-from raftlog.storage import flush_marks, segment, segment_checks
-from raftlog.storage.indexes import AbortedIndex
+from raftlog.storage.segments import segment, segment_checks
+from raftlog.storage.segments.indexes import AbortedIndex
+from raftlog.storage.side_files import flush_marks
 from tests.simulation.cluster.planting import around, mutant
 
 

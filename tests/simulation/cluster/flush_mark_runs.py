@@ -9,9 +9,9 @@ import copy
 import random
 
 from raftlog.protocol.control_records import encode_end_marker
-from raftlog.storage import flush_marks
-from raftlog.storage.appending import AppendOrigin
-from raftlog.storage.log import Log
+from raftlog.storage.log.appending import AppendOrigin
+from raftlog.storage.log.log import Log
+from raftlog.storage.side_files import flush_marks
 from raftlog.testing.simulation.memory_files import MemoryFiles
 from tests.unit.storage.storage_helpers import T0, append, batch, config_of, new_log, open_log, read_all, run
 

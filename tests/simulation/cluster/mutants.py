@@ -17,8 +17,8 @@ from raftlog.broker.coordinators.loader import LogLoader
 from raftlog.broker.coordinators.log import CoordinatorLog
 from raftlog.broker.coordinators.partition import _answer
 from raftlog.broker.coordinators.runtime import CoordinatorRuntime
-from raftlog.broker.replication.leader_fetcher import LeaderFetcher
-from raftlog.broker.replication.partition import Change, Partition
+from raftlog.broker.replication.follower.leader_fetcher import LeaderFetcher
+from raftlog.broker.replication.partitions.partition import Change, Partition
 from raftlog.broker.replication.replicas import ReplicaManager
 from raftlog.broker.replication.roles import ReplicaRoles
 from raftlog.controller.controller import Controller
@@ -29,8 +29,8 @@ from raftlog.core.coordinators.groups.consumer.group import ConsumerGroup
 from raftlog.core.coordinators.groups.consumer.reconciliation import Reconciliation
 from raftlog.core.coordinators.shard import LATER
 from raftlog.core.decision import Decision
-from raftlog.core.log.newcomers import Newcomers
 from raftlog.core.log.producers import ProducerStates
+from raftlog.core.log.unknown_producers import Newcomers
 from raftlog.core.metadata import records as r
 from raftlog.core.metadata import replay
 from raftlog.core.metadata.configs import BrokerConfigs
@@ -45,10 +45,11 @@ from raftlog.quorum.disk.state_file import STATE_FILE
 from raftlog.quorum.engine.guards import Guards
 from raftlog.quorum.states import CommittedBatch
 from raftlog.quorum.voter import Voter
-from raftlog.storage import loading, segment
-from raftlog.storage.log import Log
-from raftlog.storage.producer_snapshots import ProducerSnapshots
-from raftlog.storage.scanning import Scan
+from raftlog.storage.log import loading
+from raftlog.storage.log.log import Log
+from raftlog.storage.log.producer_snapshots import ProducerSnapshots
+from raftlog.storage.segments import segment
+from raftlog.storage.segments.scanning import Scan
 from raftlog.testing.simulation.shrink import checkers_of
 from tests.simulation.cluster import (
     clock_mutants,  # noqa: F401 - registers its own bugs
@@ -65,6 +66,8 @@ from tests.simulation.cluster import (
     transaction_mutants,  # noqa: F401 - registers its own bugs
     windows_mutants,  # noqa: F401 - registers its own bugs
 )
+from tests.simulation.cluster.archive import mutants as tiering_mutants  # noqa: F401 - registers its own bugs
+from tests.simulation.cluster.archive import run as tiering
 from tests.simulation.cluster.damage import mutants as damage_mutants  # noqa: F401 - registers its own bugs
 from tests.simulation.cluster.flush_mark_runs import WrongMark, run_marks
 from tests.simulation.cluster.machine_runs import run_machines
@@ -85,8 +88,6 @@ from tests.simulation.cluster.planting import MUTANTS, Mutant, around, mutant
 from tests.simulation.cluster.share_runs import run_sharing
 from tests.simulation.cluster.simulate import Outcome, run_plan
 from tests.simulation.cluster.standby_runs import run_unclean
-from tests.simulation.cluster.tiering import mutants as tiering_mutants  # noqa: F401 - registers its own bugs
-from tests.simulation.cluster.tiering import run as tiering
 
 __all__ = ["MUTANTS", "SEEDS_MAX", "Caught", "hunt"]
 
@@ -256,7 +257,7 @@ def fetch_without_divergence() -> Any:
 
 @mutant("fetches are served whatever their leader epoch")
 def fetch_without_leader_epoch_check() -> Any:
-    return mock.patch("raftlog.broker.replication.partition.check_leader_epoch", lambda _requested, _current: None)
+    return mock.patch("raftlog.broker.replication.partitions.partition.check_leader_epoch", lambda _requested, _current: None)
 
 
 @mutant("a follower's high watermark may pass the end of its log")

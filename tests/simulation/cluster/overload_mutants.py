@@ -8,14 +8,14 @@ from unittest import mock
 
 import msgspec
 
-from raftlog.broker.replication.hung_disk import Resignation
+from raftlog.broker.replication.disks.hung_disk import Resignation
 from raftlog.controller import fencing
 from raftlog.core.controller import brokers, elections
 from raftlog.core.controller.patience import Patience
 from raftlog.core.metadata import records as r
 from raftlog.network import connection_budget
 from raftlog.network.connection_budget import ConnectionBudget
-from raftlog.storage import hangs
+from raftlog.storage.directories import hung_disks
 from tests.simulation.cluster.overload_runs import FloodedRun, HungDiskRun, SlowDiskRun, StarvedRun
 from tests.simulation.cluster.planting import around, mutant
 
@@ -55,17 +55,17 @@ def resigned_follower_remembered() -> Any:
 
 @mutant("a broker does not fetch again when its disk is back", own_run=HungDiskRun.of_seed)
 def hung_for_ever() -> Any:
-    return around(hangs.DiskWatch, "_report", lambda right, self, hang: right(self, hang or self.hang))
+    return around(hung_disks.DiskWatch, "_report", lambda right, self, hang: right(self, hang or self.hang))
 
 
 @mutant("one long sync counts as a hang", own_run=SlowDiskRun.of_seed)
 def disk_not_probed() -> Any:
-    return mock.patch.object(hangs, "PROBES_PER_LIMIT", 0)
+    return mock.patch.object(hung_disks, "PROBES_PER_LIMIT", 0)
 
 
 @mutant("a pause of the process counts as waiting for the disk", own_run=SlowDiskRun.of_seed)
 def pause_counts_as_hang() -> Any:
-    return mock.patch.object(hangs, "HEARTBEATS_PER_LOOK_MAX", 1000)
+    return mock.patch.object(hung_disks, "HEARTBEATS_PER_LOOK_MAX", 1000)
 
 
 @mutant("the controller learns nothing from a silent broker that was alive", own_run=StarvedRun.of_seed)

@@ -32,7 +32,7 @@ class Mutant:
     needs_windows: bool = False  # True if it takes the rules of Windows for files.
     needs_unclean_election: bool = False  # True if it takes running brokers that lose committed offsets of a group.
     needs_machines: bool = False  # True if it takes machines with several brokers.
-    needs_tiering: bool = False  # True if it takes a run of `tiering/run.py`.
+    needs_tiering: bool = False  # True if it takes a run of `archive/run.py`.
     needs_flush_marks: bool = False  # True if it takes the single log of `flush_mark_runs.py`.
     own_run: Callable[[int], Any] | None = None  # If it takes a scripted run: returns its outcome for a seed.
     scene: Callable[[int], Any] | None = None  # If it takes an operator: returns the plan of such a run for a seed.

@@ -8,7 +8,7 @@ from unittest import mock
 from raftlog.broker.coordinators.loader import LogLoader
 from raftlog.broker.coordinators.standby import Standby
 from raftlog.broker.replication.committed import CommittedLog
-from raftlog.broker.replication.partition import Partition
+from raftlog.broker.replication.partitions.partition import Partition
 from raftlog.core.coordinators.groups.classic.group import ClassicGroup
 from tests.simulation.cluster.planting import around, mutant
 

@@ -15,14 +15,14 @@ from msgspec.structs import replace
 
 from raftlog.broker.coordinators.loader import Replayed
 from raftlog.broker.coordinators.standby import Standby
-from raftlog.broker.replication.partition import Partition
+from raftlog.broker.replication.partitions.partition import Partition
 from raftlog.core.coordinators.groups.consumer.group import ConsumerGroup
 from raftlog.core.coordinators.groups.shard import GroupShard
 from raftlog.core.coordinators.share.batches import combined
 from raftlog.core.coordinators.tenants import TENANTS
 from raftlog.core.coordinators.transactions.shard import TransactionShard
 from raftlog.errors import StorageError
-from raftlog.storage.scanning import batches_between
+from raftlog.storage.segments.scanning import batches_between
 from raftlog.testing.simulation.cluster import LOOK_EVERY_S, SimulatedCluster
 from tests.simulation.cluster.planting import around
 from tests.simulation.cluster.records import ABORT

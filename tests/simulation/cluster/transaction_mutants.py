@@ -29,7 +29,7 @@ from raftlog.core.log.transactions import OpenTransactions
 from raftlog.errors import ApiError, ErrorCode
 from raftlog.ids import GROUP_METADATA_TOPIC, TRANSACTION_STATE_TOPIC, TopicPartition
 from raftlog.protocol.partial_batches import without_records
-from raftlog.storage.segments import LogSegments
+from raftlog.storage.segments.log_segments import LogSegments
 from tests.simulation.cluster.planting import around
 from tests.simulation.cluster.planting import mutant as planted
 

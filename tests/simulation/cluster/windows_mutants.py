@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 from unittest import mock
 
-from raftlog.storage.departures import Departures
-from raftlog.storage.log import Log
+from raftlog.storage.directories.deferred_renames import Departures
+from raftlog.storage.log.log import Log
 from raftlog.system import windows_paths
 from tests.simulation.cluster.planting import mutant
 

@@ -18,8 +18,9 @@ from raftlog.network.peers import PeerConnection
 from raftlog.protocol.apis import ApiKey
 from raftlog.protocol.batches import Record, encode_batch, iterate_batches, iterate_records
 from raftlog.protocol.scrub_report import ScrubReport
-from raftlog.storage import flush_marks, timestamps
-from raftlog.storage.log import Log
+from raftlog.storage.log.log import Log
+from raftlog.storage.reads import timestamps
+from raftlog.storage.side_files import flush_marks
 from raftlog.testing.simulation import virtual_time
 from raftlog.testing.simulation.cluster import SimulatedCluster
 from raftlog.testing.simulation.memory_files import MemoryFiles

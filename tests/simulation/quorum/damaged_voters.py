@@ -29,7 +29,7 @@ from raftlog.quorum.repair.lineage import file_names
 from raftlog.quorum.repair.survey import survey
 from raftlog.quorum.scrubbing import Scrub
 from raftlog.slices import at_once
-from raftlog.storage.file_damage import DamagedFile
+from raftlog.storage.side_files.file_damage import DamagedFile
 
 DAMAGES_PER_S: Final = 6.0
 COPIES_PER_S: Final = 2.0

@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
 
 from raftlog.broker.cluster.metadata import MetadataFollower
-from raftlog.broker.replication.reads import Fetched, FetchLimits, FetchTarget
+from raftlog.broker.replication.partitions.reads import Fetched, FetchLimits, FetchTarget
 from raftlog.broker.replication.replicas import ReplicaManager
 from raftlog.broker.transactions.shared_requests import GatheredRequests
 from raftlog.broker.transactions.verification import ADD_PARTITIONS_TO_TXN, AddPartitions, TransactionVerifier
@@ -31,11 +31,11 @@ from raftlog.protocol.messages import Fields
 from raftlog.server.apis.fetch import FetchHandlers
 from raftlog.server.apis.log_queries import LogQueryHandlers
 from raftlog.server.apis.produce import ProduceHandler
-from raftlog.server.apis.produce_repeated import RepeatedProduce
+from raftlog.server.apis.produce_fast_path import RepeatedProduce
 from raftlog.server.authorization.access import Access
 from raftlog.server.dispatch.quotas import QuotaMeter
 from raftlog.server.dispatch.router import Router
-from raftlog.storage.files import OsFiles
+from raftlog.storage.disk.files import OsFiles
 from raftlog.storage.manager import LogManager
 
 TOPIC_ID = uuid.UUID("11111111-2222-4333-8444-555555555555")

@@ -7,7 +7,7 @@ from functools import partial
 
 import pytest
 
-from raftlog.broker.tiering.cache import ENTRY_BYTES, LOADS_MAX, Cache
+from raftlog.broker.archive.cache import ENTRY_BYTES, LOADS_MAX, Cache
 from raftlog.errors import StoreError
 from raftlog.testing.simulation.virtual_time import run
 

@@ -28,7 +28,7 @@ from raftlog.protocol.apis import API_VERSIONS, ApiKey
 from raftlog.protocol.messages import Fields
 from raftlog.server.apis.transactions import TransactionMarkerHandlers
 from raftlog.server.dispatch.router import Router
-from raftlog.storage.files import OsFiles
+from raftlog.storage.disk.files import OsFiles
 from raftlog.testing.simulation.simulated_network import SimulatedNetwork
 from raftlog.testing.simulation.virtual_time import VirtualClock, run
 

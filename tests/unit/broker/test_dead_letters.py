@@ -19,7 +19,7 @@ from raftlog.protocol.apis import ApiKey
 from raftlog.protocol.batches import HEADER_BYTES, Record, build_batch, decode_records, encode_batch, parse_header
 from raftlog.protocol.compression import Compression
 from raftlog.protocol.messages import Fields
-from raftlog.storage import unpacking
+from raftlog.storage.segments import unpacking
 from tests.waiting import until
 
 DLQ_ID = uuid.UUID(int=12345)

@@ -13,8 +13,8 @@ from typing import Any
 import pytest
 from replica_harness import T0, Broker, Controller, batch, brokers, one_broker
 
-from raftlog.broker.replication.followed_partition import FollowedPartition, StartsInBatch
-from raftlog.broker.replication.reads import FetchLimits, FetchTarget
+from raftlog.broker.replication.follower.followed_partition import FollowedPartition, StartsInBatch
+from raftlog.broker.replication.partitions.reads import FetchLimits, FetchTarget
 from raftlog.errors import (
     CorruptMessage,
     ErrorCode,

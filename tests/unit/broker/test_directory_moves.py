@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 from replica_harness import T0, Broker, Controller, batch, brokers, one_broker, values_of
 
-from raftlog.broker.replication.moves import DirectoryMoves
+from raftlog.broker.replication.disks.directory_moves import DirectoryMoves
 from raftlog.core.metadata.records import RemoveTopicRecord
 from raftlog.errors import ApiError, ErrorCode, StorageError
 from raftlog.ids import TopicPartition
@@ -22,9 +22,9 @@ from raftlog.protocol.batches import Record, decode_records, encode_batch, parse
 from raftlog.protocol.messages import Fields
 from raftlog.server.apis.log_admin import LogAdminHandlers
 from raftlog.storage.damage.salvage import Salvaged
-from raftlog.storage.directory import LogDirectory
-from raftlog.storage.files import OsFiles
-from raftlog.storage.repairs import Replacement, SegmentRepairs
+from raftlog.storage.directories.directory import LogDirectory
+from raftlog.storage.disk.files import OsFiles
+from raftlog.storage.log.repairs import Replacement, SegmentRepairs
 from tests.waiting import until
 
 
@@ -144,10 +144,10 @@ def test_a_follower_is_truncated_while_it_moves(tmp_path: pathlib.Path, monkeypa
             await paused.wait()
             controller.change(0, leader=2, isr=(2,))
             broker.log().truncate_to(2)
-            monkeypatch.setattr("raftlog.storage.cutting.REREAD_AT_ONCE_BYTES_MAX", 0)  # The copy must read its producers in slices.
+            monkeypatch.setattr("raftlog.storage.log.removal.REREAD_AT_ONCE_BYTES_MAX", 0)  # The copy must read its producers in slices.
             monkeypatch.setattr("raftlog.core.log.producers.ProducerStates.can_truncate", lambda *_: False)
             monkeypatch.setattr("raftlog.core.log.producers.ProducerStates.truncate", lambda *_: False)
-            monkeypatch.delattr("raftlog.storage.cutting.LogCuts._reread_producers")
+            monkeypatch.delattr("raftlog.storage.log.removal.LogCuts._reread_producers")
             controller.change(0, leader=1, isr=(1,))
             for value in "xyz":
                 broker.manager.append(T0, batch(value), acks=1, timeout_ms=0)

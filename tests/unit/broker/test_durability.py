@@ -11,7 +11,7 @@ from test_gathered_produce import Wire, one
 
 from raftlog.core.metadata import records as r
 from raftlog.errors import ErrorCode, StorageError
-from raftlog.storage.files import OsFile
+from raftlog.storage.disk.files import OsFile
 from tests.waiting import until
 
 DURABLE = {"log.flush.interval.messages": "1"}

@@ -9,7 +9,7 @@ import uuid
 import pytest
 from replica_harness import CONSUMER, PATIENT, T0, TOPIC_ID, batch, fetch_one, follower, one_broker, target, values_of
 
-from raftlog.broker.replication.reads import FetchLimits, Isolation
+from raftlog.broker.replication.partitions.reads import FetchLimits, Isolation
 from raftlog.core.metadata import records as r
 from raftlog.errors import (
     ErrorCode,
@@ -21,7 +21,7 @@ from raftlog.errors import (
 from raftlog.ids import TopicPartition
 from raftlog.protocol.batches import iterate_headers, parse_header
 from raftlog.protocol.partial_batches import without_records
-from raftlog.storage.files import OsFile
+from raftlog.storage.disk.files import OsFile
 
 
 def test_a_waiting_consumer_fetch_ends_only_when_the_high_watermark_moves(tmp_path: pathlib.Path) -> None:

@@ -10,7 +10,7 @@ import pytest
 from test_standby import HOME, Follower, commits_of, settle, with_follower
 
 from raftlog.broker.replication.committed import CommittedLog
-from raftlog.broker.replication.first_loads import DELAY_MS_MAX
+from raftlog.broker.replication.follower.first_loads import DELAY_MS_MAX
 from raftlog.errors import CorruptMessage
 
 

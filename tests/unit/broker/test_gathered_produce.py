@@ -25,7 +25,7 @@ from raftlog.protocol.apis import ApiKey
 from raftlog.protocol.batches import HEADER_BYTES, Compression, build_batch, iterate_headers, parse_header
 from raftlog.protocol.messages import decode_response, encode_request
 from raftlog.server.authorization.access import Access
-from raftlog.storage.files import OsFile
+from raftlog.storage.disk.files import OsFile
 from tests.compiling import needs_source
 from tests.waiting import until
 

@@ -8,7 +8,7 @@ from unittest import mock
 
 import pytest
 
-from raftlog.broker.replication.leader_responses import LeaderResponses
+from raftlog.broker.replication.follower.leader_responses import LeaderResponses
 from raftlog.errors import ErrorCode
 
 

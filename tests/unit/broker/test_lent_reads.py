@@ -20,14 +20,16 @@ from replica_harness import CONSUMER, PATIENT, T0, Broker, Controller, batch, br
 from test_sessions import Fetcher
 from test_transactional_appends import write
 
-from raftlog.broker.replication.reads import Isolation
+from raftlog.broker.replication.partitions.reads import Isolation
 from raftlog.core.metadata import records as r
 from raftlog.environment import FileRange, Space
 from raftlog.errors import FilesHeld
 from raftlog.protocol.apis import ApiKey
 from raftlog.protocol.messages import decode_response, encode_request
-from raftlog.storage import aside, file_ranges, files, lending
-from raftlog.storage.files import OsFile, OsFiles
+from raftlog.storage.directories import set_aside_logs
+from raftlog.storage.disk import file_ranges, files
+from raftlog.storage.disk.files import OsFile, OsFiles
+from raftlog.storage.reads import zero_copy
 from raftlog.system import page_cache
 from tests.waiting import until
 
@@ -41,7 +43,7 @@ def lends_small_ranges(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with contextlib.closing(OsFiles().open(str(tmp_path / "probe"))) as file:
         if not file.can_lend():
             pytest.skip("this system or file system lends nothing")
-    monkeypatch.setattr(lending, "LENT_BYTES_MIN", 17_000)
+    monkeypatch.setattr(zero_copy, "LENT_BYTES_MIN", 17_000)
 
 
 def segment_of(broker: Broker) -> Path:
@@ -203,7 +205,7 @@ def test_the_descriptor_may_be_released_while_records_are_taken_back(tmp_path: P
                 run(syncs, fd)
 
             with mock.patch.object(files._Syncs, "run", release_and_sync):
-                await lending.take_back(broker.environment.files, log, 1)
+                await zero_copy.take_back(broker.environment.files, log, 1)
 
     asyncio.run(main())
 
@@ -217,7 +219,7 @@ def test_one_segment_is_taken_back_at_a_time_and_nothing_is_lent_meanwhile(tmp_p
                 entered.append(True)
                 await may_end.wait()
 
-            with mock.patch.object(lending, "take_back", take_back):
+            with mock.patch.object(zero_copy, "take_back", take_back):
                 both = asyncio.gather(*(broker.manager.aside.take_back(partition, 1, is_wanted=lambda: True) for _ in range(2)))
                 await until(lambda: entered)
                 assert len(entered) == 1 and not isinstance(fetch_one(broker, LENDING, target(0)).records, FileRange)
@@ -298,7 +300,7 @@ def test_a_replica_waits_for_room_before_it_copies_its_segment(tmp_path: Path, i
 
     async def main() -> None:
         async with ahead_alone(tmp_path) as (controller, one):
-            segment, usable_bytes = segment_of(one), aside.SPARE_BYTES + segment_of(one).stat().st_size - 1
+            segment, usable_bytes = segment_of(one), set_aside_logs.SPARE_BYTES + segment_of(one).stat().st_size - 1
             content = segment.read_bytes()
             with unread_response(one) as consumer, contextlib.ExitStack() as stack:
                 await until(lambda: one.log().lent_offset == 4)

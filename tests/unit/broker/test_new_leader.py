@@ -27,7 +27,7 @@ def test_the_first_batch_of_a_producer_must_come_first(tmp_path: pathlib.Path, m
             with pytest.raises(NotEnoughReplicas):
                 append(7, 4)
             append(7, 4)  # It was forgotten, and has nothing else in flight.
-            monkeypatch.setattr("raftlog.broker.replication.partition.NEW_LEADER_MS", 0)  # The leader is no longer new.
+            monkeypatch.setattr("raftlog.broker.replication.partitions.partition.NEW_LEADER_MS", 0)  # The leader is no longer new.
             append(6, 1)
 
     asyncio.run(main())

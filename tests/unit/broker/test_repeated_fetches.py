@@ -26,8 +26,9 @@ from raftlog.protocol.batches import iterate_headers
 from raftlog.protocol.messages import decode_response, encode_request, parse_request_header
 from raftlog.server.apis.fetch import FetchHandlers
 from raftlog.server.authorization.access import Access
-from raftlog.storage import files, lending
-from raftlog.storage.files import OsFile
+from raftlog.storage.disk import files
+from raftlog.storage.disk.files import OsFile
+from raftlog.storage.reads import zero_copy
 
 FETCH_BYTES = 30_000  # Five large batches fit.
 
@@ -173,14 +174,14 @@ def test_a_known_range_is_not_lent_beyond_the_end_or_after_a_truncation(tmp_path
         async with filled(tmp_path) as broker:
             log = broker.log()
             for end_offset, count in ((20, 5), (5, 4)):
-                lent: Any = lending.lend(log, 1, size_bytes_max=FETCH_BYTES, end_offset=end_offset, high_watermark=20)
+                lent: Any = zero_copy.lend(log, 1, size_bytes_max=FETCH_BYTES, end_offset=end_offset, high_watermark=20)
                 assert len(lent) == count * len(batch(LARGE))
             del lent
             log.lent_offset = 0  # Nothing was sent.
             log.truncate_to(2)
             for _ in range(20):
                 broker.manager.append(T0, batch(LARGE + "longer"), acks=1, timeout_ms=60_000)
-            lent = lending.lend(log, 1, size_bytes_max=FETCH_BYTES, end_offset=20, high_watermark=20)
+            lent = zero_copy.lend(log, 1, size_bytes_max=FETCH_BYTES, end_offset=20, high_watermark=20)
             assert len(lent) == len(batch(LARGE)) + 4 * len(batch(LARGE + "longer"))
 
     asyncio.run(main())
@@ -192,7 +193,7 @@ def test_looking_ahead_does_not_open_a_closed_file(tmp_path: Path) -> None:
             fetch_one(broker, LENDING, target(1, size_bytes_max=FETCH_BYTES))
             broker.log().segments.close()
             with mock.patch.object(OsFile, "read_at_cached") as read:
-                lending.look_ahead(broker.log(), 1, 20)
+                zero_copy.look_ahead(broker.log(), 1, 20)
             assert not read.called
 
     asyncio.run(main())

@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 from replica_harness import T0, TOPIC_ID, Broker, batch, brokers
 
-from raftlog.broker.replication import leader_fetcher
-from raftlog.broker.replication.fetch_requests import FetchRequests
-from raftlog.broker.replication.reads import FetchLimits, SessionRequest
+from raftlog.broker.replication.follower import leader_fetcher
+from raftlog.broker.replication.leader.fetch_requests import FetchRequests
+from raftlog.broker.replication.partitions.reads import FetchLimits, SessionRequest
 from raftlog.core.metadata import records as r
 from raftlog.core.replication import fetch_sessions
 from raftlog.errors import NotLeaderOrFollower

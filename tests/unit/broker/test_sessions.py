@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from replica_harness import TOPIC_ID, Broker, Controller, batch, brokers, values_of
 
-from raftlog.broker.replication.reads import FetchLimits, FetchTarget, SessionRequest, SessionResponse
+from raftlog.broker.replication.partitions.reads import FetchLimits, FetchTarget, SessionRequest, SessionResponse
 from raftlog.errors import ErrorCode, FetchSessionIdNotFound, InvalidFetchSessionEpoch
 from raftlog.ids import TopicPartition
 

@@ -12,16 +12,16 @@ from typing import Any
 import pytest
 from replica_harness import T0, TOPIC_ID, Broker, Controller, batch, brokers, values_of
 
-from raftlog.broker.replication import cancelled_copies, set_aside
+from raftlog.broker.replication.set_aside import cancelled_moves, set_aside
 from raftlog.core.metadata import records as r
 from raftlog.core.metadata.image import MetadataImage, difference
 from raftlog.core.metadata.replay import apply_batch
 from raftlog.environment import Space
 from raftlog.errors import StorageError
 from raftlog.ids import TopicPartition, format_uuid
-from raftlog.storage import aside
-from raftlog.storage.directory_names import unused_name, unused_stem
-from raftlog.storage.removed_logs import RemovedLogs
+from raftlog.storage.directories import set_aside_logs
+from raftlog.storage.directories.directory_names import unused_name, unused_stem
+from raftlog.storage.directories.removed_logs import RemovedLogs
 from raftlog.testing.simulation.memory_files import MemoryFiles
 from tests.waiting import WAIT_S, until
 
@@ -68,9 +68,9 @@ async def rejoin(path: pathlib.Path, controller: Controller, two: Broker) -> Bro
 
 
 def test_a_follower_reads_its_producers_in_slices_before_it_truncates(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("raftlog.storage.cutting.REREAD_AT_ONCE_BYTES_MAX", 0)
+    monkeypatch.setattr("raftlog.storage.log.removal.REREAD_AT_ONCE_BYTES_MAX", 0)
     monkeypatch.setattr("raftlog.core.log.producers.ProducerStates.can_truncate", lambda *_: False)
-    monkeypatch.delattr("raftlog.storage.cutting.LogCuts._reread_producers")
+    monkeypatch.delattr("raftlog.storage.log.removal.LogCuts._reread_producers")
 
     async def story(controller: Controller, one: Broker, two: Broker) -> None:
         await die_with_tail(controller, one)
@@ -213,7 +213,7 @@ def test_a_stop_right_after_a_cancelled_move_leaves_nothing_set_aside(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch, is_answered: bool
 ) -> None:
     monkeypatch.setattr(set_aside, "CLOSE_WAIT_S", WAIT_S)  # On a busy machine, the leader's answer may take longer than a stop waits.
-    monkeypatch.setattr(cancelled_copies, "TIMEOUT_MS", round(1000 * WAIT_S))
+    monkeypatch.setattr(cancelled_moves, "TIMEOUT_MS", round(1000 * WAIT_S))
 
     async def story(controller: Controller, _one: Broker, two: Broker) -> None:
         controller.change(0, leader=1, isr=(1,), replicas=(2, 1), adding_replicas=(2,), removing_replicas=(1,))
@@ -385,7 +385,7 @@ def test_a_removed_log_with_a_long_name_has_not_vanished(tmp_path: pathlib.Path,
         directory = two.logs.directories[0]
         await directory.checkpoint_recovery_points()
         await two.kill()
-        stem = unused_stem(name, "-delete") if how == "deleted" else aside.stem_for(name)
+        stem = unused_stem(name, "-delete") if how == "deleted" else set_aside_logs.stem_for(name)
         renamed = f"{directory.path}/{stem}.{'0' * 32}-delete"
         two.environment.files.rename(f"{directory.path}/{name}", renamed)
 
@@ -398,7 +398,7 @@ def test_a_removed_log_with_a_long_name_has_not_vanished(tmp_path: pathlib.Path,
 
 def test_records_set_aside_earlier_do_not_explain_a_missing_log(tmp_path: pathlib.Path) -> None:
     async def story(controller: Controller, _one: Broker, two: Broker) -> None:
-        await aside.copy_tail(two.environment.files, two.log(), 0, reason="a test", now_ms=0)
+        await set_aside_logs.copy_tail(two.environment.files, two.log(), 0, reason="a test", now_ms=0)
         await two.logs.directories[0].checkpoint_recovery_points()
         await two.kill()
         shutil.rmtree(tmp_path / "broker-2" / "t-0")

@@ -13,12 +13,12 @@ from typing import Any
 import pytest
 from replica_harness import CONSUMER, T0, TOPIC_ID, Broker, Controller, batch, fetch_one, one_broker, target
 
-from raftlog.broker.replication import missing_logs
+from raftlog.broker.replication.disks import missing_logs
 from raftlog.core.metadata import records as r
 from raftlog.errors import ErrorCode, KafkaStorageError, StorageError
 from raftlog.ids import DIRECTORY_LOST, TopicPartition
-from raftlog.storage.directory import LogDirectory
-from raftlog.storage.files import OsFiles
+from raftlog.storage.directories.directory import LogDirectory
+from raftlog.storage.disk.files import OsFiles
 from tests.waiting import until
 
 OTHER = uuid.UUID(int=600)

@@ -21,7 +21,7 @@ from raftlog.broker.coordinators import loader
 from raftlog.broker.coordinators.runtime import CoordinatorRuntime
 from raftlog.broker.replication import committed
 from raftlog.broker.replication.committed import CommittedLog
-from raftlog.broker.replication.followed_partition import FollowedPartition
+from raftlog.broker.replication.follower.followed_partition import FollowedPartition
 from raftlog.core.coordinators.groups import codec
 from raftlog.core.coordinators.groups.classic.records import GroupKey, GroupValue
 from raftlog.core.coordinators.groups.consumer.records import CurrentAssignment, CurrentAssignmentKey

@@ -8,7 +8,7 @@ import pathlib
 import pytest
 from replica_harness import T0, Broker, batch, brokers, one_broker
 
-from raftlog.broker.replication.reads import Fetched, FetchLimits, FetchTarget, Isolation
+from raftlog.broker.replication.partitions.reads import Fetched, FetchLimits, FetchTarget, Isolation
 from raftlog.core.log.producers import EndMarker
 from raftlog.errors import InvalidProducerEpoch, InvalidTxnState, NotLeaderOrFollower, OutOfOrderSequenceNumber, TransactionCoordinatorFenced
 from raftlog.protocol.batches import Record, encode_batch, iterate_batches

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from raftlog.broker.tiering.pace import BEHIND_MS, SHARE_MS_MAX, SLICES_PER_MS, Pace
+from raftlog.broker.archive.pace import BEHIND_MS, SHARE_MS_MAX, SLICES_PER_MS, Pace
 from raftlog.testing.simulation.virtual_time import VirtualClock, run
 
 

@@ -23,7 +23,7 @@ from raftlog.chaos.run import Outcome
 from raftlog.chaos.timeline import Band, Resumption, Timeline
 from raftlog.chaos.watch import PartitionView, TopicView, TopicWatch
 from raftlog.client.errors import ClientError, InvalidArgument
-from raftlog.local.node_files import read_properties
+from raftlog.local.files.node_files import read_properties
 
 STEP = '[[steps]]\ndo = "kill"\nnodes = "leader"\n'
 HEAD = 'title = "t"\nabout = "a"\nwrites_resume_within_s = 5\n'

@@ -9,7 +9,7 @@ from raftlog_cli.main import run
 from raftlog_cli.terminal.output import print_error
 
 from raftlog.client.errors import ClientError
-from raftlog.local.last_start import FILE, read_last_start
+from raftlog.local.up.last_start import FILE, read_last_start
 
 NESTED = b'{"x":' + b"[" * 100_000
 

@@ -107,5 +107,5 @@ def test_a_node_that_is_loading_does_not_lose_a_signal(tmp_path: Path, module: s
 
 def test_up_does_not_lose_a_signal_while_it_is_loading(tmp_path: Path) -> None:
     up = ["up", "--no-console", "--nodes", "1", "--base-port", str(free_ports(3)[0]), "--dir", str(tmp_path)]
-    done = subprocess.run([sys.executable, "-c", DROPPING, "raftlog.local.up", *up], capture_output=True, text=True, timeout=WAIT_S)
+    done = subprocess.run([sys.executable, "-c", DROPPING, "raftlog.local.up.up", *up], capture_output=True, text=True, timeout=WAIT_S)
     assert (done.returncode, done.stdout) == (130, "")

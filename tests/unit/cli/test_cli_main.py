@@ -12,11 +12,11 @@ import pytest
 from raftlog_cli.commands.local.up_view import export_of
 from raftlog_cli.main import COMMANDS, TASKS, needed_commands, run
 
-from raftlog.local.cluster_files import make_durable, prepare
-from raftlog.local.first_start import FirstStart
-from raftlog.local.node_files import client_address, read_properties
+from raftlog.local.files.node_files import client_address, read_properties
 from raftlog.local.ports import free_ports
-from raftlog.local.up_options import UpOptions, place_of
+from raftlog.local.up.cluster_files import make_durable, prepare
+from raftlog.local.up.first_start import FirstStart
+from raftlog.local.up.up_options import UpOptions, place_of
 
 
 @pytest.fixture

@@ -11,7 +11,7 @@ import typer
 from raftlog_cli.main import make_app, run
 
 from raftlog.client.errors import ClientError
-from raftlog.records.input import opened
+from raftlog.records.text.input import opened
 from raftlog.system.shells import PosixShell, PowerShell
 
 

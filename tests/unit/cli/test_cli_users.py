@@ -10,7 +10,7 @@ import pytest
 from raftlog_cli.commands.security.users import read_password
 
 from raftlog.client.errors import ClientError
-from raftlog.local.protection import write_java_properties
+from raftlog.local.security.protection import write_java_properties
 from raftlog.text.jaas import parse_jaas
 from raftlog.text.properties import parse_properties
 

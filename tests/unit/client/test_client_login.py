@@ -8,7 +8,7 @@ import pytest
 
 from raftlog.client.login import ClientLogin
 from raftlog.errors import ConfigError
-from raftlog.local.authority import Authority
+from raftlog.local.security.authority import Authority
 
 JAAS = 'Module required username="alice" password="secret";'
 

@@ -15,7 +15,7 @@ from raftlog.client.errors import ClientError, Unreachable
 from raftlog.client.wire import WireClient
 from raftlog.codes import ApiKey
 from raftlog.ids import TopicPartition
-from raftlog.local.up_watch import summarise
+from raftlog.local.up.up_watch import summarise
 from raftlog.protocol.messages import decode_response, encode_response, parse_request_header
 
 

@@ -23,10 +23,10 @@ from raftlog.environment import SystemClock
 from raftlog.ids import TopicPartition
 from raftlog.protocol.batches import Compression, Record, encode_batch
 from raftlog.protocol.control_records import ControlType, control_record_key, encode_end_marker
-from raftlog.storage.appending import AppendOrigin
-from raftlog.storage.files import OsFiles
-from raftlog.storage.handles import OpenFiles, PartitionDirectory
-from raftlog.storage.log import Log
+from raftlog.storage.disk.files import OsFiles
+from raftlog.storage.disk.handles import OpenFiles, PartitionDirectory
+from raftlog.storage.log.appending import AppendOrigin
+from raftlog.storage.log.log import Log
 from raftlog.testing import Cluster
 
 T0 = 1_700_000_000_000

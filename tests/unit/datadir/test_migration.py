@@ -20,14 +20,14 @@ import pytest
 from raftlog_cli.main import run
 
 from raftlog.config.loading import load
+from raftlog.core.archive import records as remote
+from raftlog.core.archive.catalog import SNAPSHOT_FILE, Catalog
+from raftlog.core.archive.segments import RemoteName, RemoteSegment, SegmentState
 from raftlog.core.metadata import records as r
-from raftlog.core.tiering import records as remote
-from raftlog.core.tiering.catalog import SNAPSHOT_FILE, Catalog
-from raftlog.core.tiering.segments import RemoteName, RemoteSegment, SegmentState
 from raftlog.datadir import plugin_settings
 from raftlog.environment import Environment, SystemClock
 from raftlog.ids import REMOTE_METADATA_TOPIC
-from raftlog.local.node_files import read_properties
+from raftlog.local.files.node_files import read_properties
 from raftlog.local.ports import free_ports
 from raftlog.network.listener import OsNetwork
 from raftlog.protocol.batches import Record, encode_batch
@@ -36,8 +36,8 @@ from raftlog.quorum.disk.snapshots import encode_snapshot
 from raftlog.quorum.voter_set import VoterSet
 from raftlog.server.node import Node
 from raftlog.slices import at_once
-from raftlog.storage import checkpoints
-from raftlog.storage.files import OsFiles
+from raftlog.storage.disk.files import OsFiles
+from raftlog.storage.side_files import checkpoints
 
 CLUSTER_ID = "MkU3OEVBNTcwNTJENDM2Qg"
 

@@ -18,7 +18,7 @@ from raftlog.doctor.findings import Level
 from raftlog.ids import TopicPartition
 from raftlog.protocol.batches import Record, encode_batch
 from raftlog.protocol.scrub_report import DiskScrub, OpenDamage, ScrubReport
-from raftlog.storage import checkpoints
+from raftlog.storage.side_files import checkpoints
 from tests.in_process import run_here
 
 DAY_MS = 86_400_000

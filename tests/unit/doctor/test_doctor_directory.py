@@ -21,7 +21,7 @@ from raftlog.doctor.growth import growth_of as growth_of_offsets
 from raftlog.doctor.growth import kept_on_disk
 from raftlog.protocol.batches import Record, encode_batch
 from raftlog.quorum.membership.identity import StoredIdentity
-from raftlog.storage.checkpoints import MetaProperties, format_partition_metadata
+from raftlog.storage.side_files.checkpoints import MetaProperties, format_partition_metadata
 
 HOUR_S = 3600.0
 DAY_S = 24 * HOUR_S

@@ -17,9 +17,9 @@ from raftlog.quorum.membership.identity import VoterIdentity
 from raftlog.quorum.repair.healing import Healing
 from raftlog.quorum.voter_set import VoterSet
 from raftlog.slices import at_once
-from raftlog.storage import inventory
-from raftlog.storage.checkpoints import MetaProperties
-from raftlog.storage.files import OsFiles
+from raftlog.storage.disk.files import OsFiles
+from raftlog.storage.side_files import inventory
+from raftlog.storage.side_files.checkpoints import MetaProperties
 
 LOG = "__cluster_metadata-0"
 SEGMENT = f"{LOG}/{0:020d}.log"

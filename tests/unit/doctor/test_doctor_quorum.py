@@ -16,7 +16,7 @@ from raftlog.doctor.directory import read_directory
 from raftlog.doctor.findings import Finding, Level
 from raftlog.protocol.batches import Record, encode_batch
 from raftlog.quorum.membership.missing import FILE, Missing
-from raftlog.storage.checkpoints import MetaProperties
+from raftlog.storage.side_files.checkpoints import MetaProperties
 
 VOTERS = "1@127.0.0.1:1,2@127.0.0.1:2,3@127.0.0.1:3"  # No test connects to them.
 

@@ -12,10 +12,10 @@ from raftlog_cli.main import run
 
 from raftlog.config.loading import load
 from raftlog.config.types import text_of
-from raftlog.local.cluster_files import prepare_cluster
-from raftlog.local.moved import correct_paths_of_node
-from raftlog.local.node_files import config_of, edit_properties, log_directories, read_properties
-from raftlog.local.up_options import UpOptions
+from raftlog.local.files.moved_paths import correct_paths_of_node
+from raftlog.local.files.node_files import config_of, edit_properties, log_directories, read_properties
+from raftlog.local.up.cluster_files import prepare_cluster
+from raftlog.local.up.up_options import UpOptions
 from raftlog.text.lists import join_list, split_paths
 from raftlog.text.properties import in_ascii, parse_properties
 
@@ -48,7 +48,7 @@ def test_files_for_java_have_escapes_for_other_scripts() -> None:
 @pytest.mark.parametrize(("first", "second"), list(zip(NAMES, (*NAMES[1:], NAMES[0]), strict=True)))
 @pytest.mark.parametrize("how", [shutil.copytree, shutil.move])
 def test_a_cluster_is_copied_or_moved(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, first: str, second: str, how: object) -> None:
-    monkeypatch.setattr("raftlog.local.cluster_files.check_port", lambda *_: None)
+    monkeypatch.setattr("raftlog.local.up.cluster_files.check_port", lambda *_: None)
     old, new = tmp_path / first, tmp_path / second
     prepare_cluster(UpOptions(directory=old, nodes=1, secure=True), warn=pytest.fail)
     (old / ".up.first").unlink()

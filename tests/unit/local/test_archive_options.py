@@ -15,19 +15,19 @@ import pytest
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
 from raftlog.client.session import Session
+from raftlog.core.archive.owners import ALL_BROKERS, Link, Token
 from raftlog.core.metadata.image import MetadataImage
-from raftlog.core.tiering.owners import ALL_BROKERS, Link, Token
 from raftlog.datadir.stored import StoredMetadata
 from raftlog.doctor.diagnosis import diagnose_directory
-from raftlog.local.archive_options import KEYS, NEW_CLUSTER, URL, settings_of_store, store_settings
-from raftlog.local.first_start import FirstStart
-from raftlog.local.joining import _copied_settings, add_node
-from raftlog.local.node_files import config_of, edit_properties, prepared_nodes, read_properties
-from raftlog.local.running import RESTORE_FOLDER
-from raftlog.local.unit import unit_of
-from raftlog.local.up import OpenCluster, open_cluster
-from raftlog.local.up_options import UpOptions
-from raftlog.storage.archived_cluster import add_link
+from raftlog.local.files.archive_options import KEYS, NEW_CLUSTER, URL, settings_of_store, store_settings
+from raftlog.local.files.node_files import config_of, edit_properties, prepared_nodes, read_properties
+from raftlog.local.nodes.joining import _copied_settings, add_node
+from raftlog.local.service.systemd_unit import unit_of
+from raftlog.local.up.first_start import FirstStart
+from raftlog.local.up.running import RESTORE_FOLDER
+from raftlog.local.up.up import OpenCluster, open_cluster
+from raftlog.local.up.up_options import UpOptions
+from raftlog.storage.archive.archived_cluster import add_link
 from raftlog.storage.stores.directory import DirectoryStore
 from raftlog.system.service_manager import HAS_SYSTEMD
 from raftlog.testing import Cluster
@@ -45,7 +45,7 @@ def without_variables(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.fixture
 def unchecked(monkeypatch: pytest.MonkeyPatch) -> None:
     """No request goes to a bucket."""
-    monkeypatch.setattr("raftlog.local.archive_options.why_unusable", lambda *_, **__: None)
+    monkeypatch.setattr("raftlog.local.files.archive_options.why_unusable", lambda *_, **__: None)
 
 
 @pytest.fixture
@@ -58,7 +58,7 @@ def up(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Up:
             return cluster
 
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr("raftlog.local.cluster_files.check_port", lambda *_: None)
+    monkeypatch.setattr("raftlog.local.up.cluster_files.check_port", lambda *_: None)
     return prepare
 
 
@@ -208,6 +208,6 @@ def test_a_tilde_in_the_path_of_the_authorities_is_the_home() -> None:
 
 
 def test_a_wrong_prefix_of_a_bucket_gets_no_advice_about_drives(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("raftlog.local.restore.open_store", lambda _: DirectoryStore(str(tmp_path)))
+    monkeypatch.setattr("raftlog.restore.procedure.open_store", lambda _: DirectoryStore(str(tmp_path)))
     options = ("--set=archive.s3.endpoint=http://127.0.0.1:1", f"--set={KEYS[0]}=id", f"--set={KEYS[1]}=secret")
     assert "Check the bucket and the prefix" in run_here("restore", "s3://bucket/typo", "--dry-run", *options, status=1)[1]

@@ -15,13 +15,13 @@ from raftlog.admin.queries.cluster import machines_of
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
 from raftlog.client.session import Session
-from raftlog.local import joining
-from raftlog.local.joining import add_node, prepare_joining_node
-from raftlog.local.machine_files import configs_in, machine_in
-from raftlog.local.new_node import prepare_node
-from raftlog.local.node_files import log_directories, read_properties
+from raftlog.local.files.machine_files import configs_in, machine_in
+from raftlog.local.files.node_files import log_directories, read_properties
+from raftlog.local.nodes import joining
+from raftlog.local.nodes.joining import add_node, prepare_joining_node
+from raftlog.local.nodes.new_node import prepare_node
+from raftlog.local.nodes.replacing import replace_node
 from raftlog.local.ports import free_ports
-from raftlog.local.replacing import replace_node
 from raftlog.testing import Cluster
 from tests.waiting import eventually
 
@@ -36,8 +36,8 @@ def brokers() -> Iterator[Brokers]:
 def own_home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "home"))
     client, metrics = free_ports(20)[::10]
-    monkeypatch.setattr("raftlog.local.joining.CLIENT_PORT", client)
-    monkeypatch.setattr("raftlog.local.joining.METRICS_PORT", metrics)
+    monkeypatch.setattr("raftlog.local.nodes.joining.CLIENT_PORT", client)
+    monkeypatch.setattr("raftlog.local.nodes.joining.METRICS_PORT", metrics)
 
 
 def test_nodes_that_have_not_started_get_different_ids_and_ports(brokers: Brokers, tmp_path: Path) -> None:
@@ -146,7 +146,7 @@ def test_what_root_adds_to_a_machine_belongs_to_the_owner_of_its_directory(broke
 def test_a_further_broker_is_not_replaced_before_the_first_node_of_its_machine(
     brokers: Brokers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("raftlog.local.replacing.check_replaceable", lambda *_, **__: [])
-    monkeypatch.setattr("raftlog.local.replacing.find_broker", lambda *_: None)
+    monkeypatch.setattr("raftlog.local.nodes.replacing.check_replaceable", lambda *_, **__: [])
+    monkeypatch.setattr("raftlog.local.nodes.replacing.find_broker", lambda *_: None)
     with pytest.raises(ClientError, match="gets its disks from the first node"):
         replace_node(brokers, tmp_path / "node-5001", node_id=5001, listener=None, rack=None, controller=None, overrides={"broker.machine": "north"})

@@ -9,10 +9,10 @@ from unittest import mock
 import pytest
 
 from raftlog.client.errors import ClientError
-from raftlog.core.tiering.last_stop import LAST_STOP_FILE, REFUSED, LastStop
-from raftlog.local.last_uploads import LastUploads
-from raftlog.local.node_files import config_of
-from raftlog.local.vanished import recover_nodes
+from raftlog.core.archive.last_stop import LAST_STOP_FILE, REFUSED, LastStop
+from raftlog.local.files.node_files import config_of
+from raftlog.local.up.last_uploads import LastUploads
+from raftlog.local.up.lost_nodes import recover_nodes
 from tests.in_process import run_here
 from tests.json_fields import check_fields
 

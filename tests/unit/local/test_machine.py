@@ -15,20 +15,20 @@ from raftlog.config.node import Settings
 from raftlog.datadir.migration import Examined
 from raftlog.doctor.diagnosis import diagnose_directory
 from raftlog.errors import StorageError
-from raftlog.local import handover, lost_quorum
-from raftlog.local.certificates import issue_node_certificate
-from raftlog.local.cluster_files import prepare_cluster
-from raftlog.local.joining import _machine_around
-from raftlog.local.machine_files import checked_configs, configs_in, start_command
-from raftlog.local.machine_run import RESTART_PAUSE_S, Machine, MachineNode, _without_settings, run_machine
-from raftlog.local.moved import correct_paths
-from raftlog.local.new_disk import accept_disk
-from raftlog.local.new_node import PreparedNode, prepare_node
-from raftlog.local.node_files import directories_of, edit_properties, log_directories, read_properties
+from raftlog.local.files.machine_files import checked_configs, configs_in, start_command
+from raftlog.local.files.moved_paths import correct_paths
+from raftlog.local.files.node_files import directories_of, edit_properties, log_directories, read_properties
+from raftlog.local.nodes import kafka_migration, lost_quorum
+from raftlog.local.nodes.joining import _machine_around
+from raftlog.local.nodes.new_disk import accept_disk
+from raftlog.local.nodes.new_node import PreparedNode, prepare_node
 from raftlog.local.processes import kill_processes
-from raftlog.local.unit import unit_of
-from raftlog.local.up import Stop
-from raftlog.local.up_options import UpOptions
+from raftlog.local.security.certificates import issue_node_certificate
+from raftlog.local.service.machine_run import RESTART_PAUSE_S, Machine, MachineNode, _without_settings, run_machine
+from raftlog.local.service.systemd_unit import unit_of
+from raftlog.local.up.cluster_files import prepare_cluster
+from raftlog.local.up.up import Stop
+from raftlog.local.up.up_options import UpOptions
 from raftlog.system.service_manager import HAS_SYSTEMD
 from raftlog.text.shell import shell_command
 from tests.waiting import eventually
@@ -191,11 +191,11 @@ def test_a_new_disk_of_a_machine_is_accepted_by_the_folders_of_its_brokers(tmp_p
 def test_a_migration_names_the_other_brokers_of_a_machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     prepare(tmp_path)
     examined = Examined(cluster_id="c", node_id=2, directories=(), obstacles=(), notes=(), settings={}, text="")
-    monkeypatch.setattr(handover, "to_kafka", lambda config: examined)
-    (note,) = handover.prepare_for_kafka(tmp_path).examined.notes
+    monkeypatch.setattr(kafka_migration, "to_kafka", lambda config: examined)
+    (note,) = kafka_migration.prepare_for_kafka(tmp_path).examined.notes
     assert all(word in note for word in ("node-2001", "node-2002", "broker.rack"))
-    monkeypatch.setattr(handover, "from_kafka", lambda config: examined)
-    (note,) = handover.prepare_for_raftlog(tmp_path, config=tmp_path / "kafka.properties").examined.notes
+    monkeypatch.setattr(kafka_migration, "from_kafka", lambda config: examined)
+    (note,) = kafka_migration.prepare_for_raftlog(tmp_path, config=tmp_path / "kafka.properties").examined.notes
     assert all(word in note for word in ("node-2001", "node-2002"))
 
 
@@ -251,7 +251,7 @@ def test_a_broker_whose_file_can_not_be_read_does_not_stop_the_others(tmp_path: 
     file.mkdir()  # Not even root can read this.
     stopped: list[Machine] = []
     monkeypatch.setattr(Machine, "stop", lambda machine, **_: stopped.append(machine) or 0)
-    monkeypatch.setattr("raftlog.local.machine_run.set_up_logging", lambda *_: None)
+    monkeypatch.setattr("raftlog.local.service.machine_run.set_up_logging", lambda *_: None)
     correct_paths(tmp_path)
     (stop := Stop()).request()
     run_machine(tmp_path, overrides={}, log_path=None, stop=stop)

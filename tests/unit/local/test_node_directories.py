@@ -12,13 +12,13 @@ from raftlog_cli.main import run
 from raftlog_cli.terminal.output import print_warning
 
 from raftlog.client.errors import ClientError
-from raftlog.local.base_port import ports_of
-from raftlog.local.cluster_files import prepare
-from raftlog.local.growth import add_nodes
-from raftlog.local.moved import correct_paths, correct_paths_of_node
-from raftlog.local.node_files import edit_properties, prepared_nodes, read_properties
-from raftlog.local.running import locked
-from raftlog.local.up_options import Place
+from raftlog.local.files.moved_paths import correct_paths, correct_paths_of_node
+from raftlog.local.files.node_files import edit_properties, prepared_nodes, read_properties
+from raftlog.local.up.added_nodes import add_nodes
+from raftlog.local.up.base_port import ports_of
+from raftlog.local.up.cluster_files import prepare
+from raftlog.local.up.running import locked
+from raftlog.local.up.up_options import Place
 
 
 @pytest.fixture

@@ -11,10 +11,10 @@ from raftlog_cli.main import run
 
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, Unreachable
-from raftlog.local import running, status, up_watch
-from raftlog.local.node_files import config_of
-from raftlog.local.running import LOCK_FILE, RUNNING_FILE, locked, stop_cluster
-from raftlog.storage.files import OsFiles, is_locked
+from raftlog.local.files.node_files import config_of
+from raftlog.local.up import running, status, up_watch
+from raftlog.local.up.running import LOCK_FILE, RUNNING_FILE, locked, stop_cluster
+from raftlog.storage.disk.files import OsFiles, is_locked
 from tests.waiting import eventually
 
 

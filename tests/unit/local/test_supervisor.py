@@ -11,10 +11,10 @@ from pathlib import Path
 import pytest
 
 from raftlog.client.errors import ClientError
-from raftlog.local import supervisor as module
-from raftlog.local.running import locked
-from raftlog.local.supervisor import CRASHES_IN_A_ROW_MAX, HEALTHY_AFTER_S, RESTART_PAUSE_S_FIRST, NodeProcess, NodeState, Supervisor
-from raftlog.local.up import Stop
+from raftlog.local.up import supervisor as module
+from raftlog.local.up.running import locked
+from raftlog.local.up.supervisor import CRASHES_IN_A_ROW_MAX, HEALTHY_AFTER_S, RESTART_PAUSE_S_FIRST, NodeProcess, NodeState, Supervisor
+from raftlog.local.up.up import Stop
 
 
 class FakeNode(NodeProcess):

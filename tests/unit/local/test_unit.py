@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 from raftlog_cli.main import run
 
-from raftlog.local.unit import STOP_TIMEOUT_S, unit_of
+from raftlog.local.service.systemd_unit import STOP_TIMEOUT_S, unit_of
 from raftlog.server.broker_role import LEAVE_TIMEOUT_MS
 from raftlog.server.node import LOGS_CLOSE_TIMEOUT_MS, PARTS_CLOSE_TIMEOUT_MS
 

@@ -15,13 +15,13 @@ from raftlog_cli.main import run
 
 from raftlog.client.files import keeping_owner
 from raftlog.config.loading import load
-from raftlog.local.first_start import FirstStart
-from raftlog.local.node_files import config_of, read_properties
-from raftlog.local.up import OpenCluster
+from raftlog.local.files.node_files import config_of, read_properties
+from raftlog.local.up.first_start import FirstStart
+from raftlog.local.up.up import OpenCluster
 from raftlog.quorum.repair.recovery import write_recovered_log
 from raftlog.quorum.repair.stored_log import StoredLog
 from raftlog.quorum.voter_set import Address, Member, VoterSet
-from raftlog.storage.files import OsFiles
+from raftlog.storage.disk.files import OsFiles
 
 Up = Callable[..., int]
 
@@ -36,7 +36,7 @@ def up(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Up:
 
     monkeypatch.setattr(up_module, "run_cluster", ready)
     monkeypatch.setattr("signal.signal", lambda *_: None)
-    monkeypatch.setattr("raftlog.local.cluster_files.check_port", lambda *_: None)
+    monkeypatch.setattr("raftlog.local.up.cluster_files.check_port", lambda *_: None)
     return lambda *options: run(["up", "--no-console", "--dir", str(tmp_path), *options])
 
 

@@ -9,12 +9,12 @@ from pathlib import Path
 
 import pytest
 
-from raftlog.local.node_files import config_of
+from raftlog.local.files.node_files import config_of
 from raftlog.local.ports import free_ports
 from raftlog.local.processes import is_running, start_process, stop_processes, wait_for_end
-from raftlog.local.status import ClusterStatus, cluster_status
-from raftlog.local.up import Observer, Ready, Stop, open_cluster, run_cluster
-from raftlog.local.up_options import UpOptions
+from raftlog.local.up.status import ClusterStatus, cluster_status
+from raftlog.local.up.up import Observer, Ready, Stop, open_cluster, run_cluster
+from raftlog.local.up.up_options import UpOptions
 
 TOOLS = ("admin", "api", "chaos", "console", "datadir", "doctor", "records", "registry", "testing")
 

@@ -24,8 +24,8 @@ from raftlog.environment import HEAD_BYTES, FileRange
 from raftlog.network import full_sockets
 from raftlog.network.connection import RequestContext
 from raftlog.network.listener import Listener, OsNetwork
-from raftlog.storage import file_ranges
-from raftlog.storage.files import OsFile, OsFiles
+from raftlog.storage.disk import file_ranges
+from raftlog.storage.disk.files import OsFile, OsFiles
 from raftlog.system import page_cache
 from raftlog.system.sockets import CAN_SEND_FILES
 from tests.open_files import open_files
@@ -238,7 +238,7 @@ def test_a_range_that_has_left_the_page_cache_is_read_in_a_thread(run: Any, file
     async def main() -> None:
         async with connected(file) as (server, reader, writer):
             await stall(server, writer)
-            monkeypatch.setattr("raftlog.storage.file_ranges.CACHED_FOR_S", -1.0)
+            monkeypatch.setattr("raftlog.storage.disk.file_ranges.CACHED_FOR_S", -1.0)
             monkeypatch.setattr(OsFile, "is_cached", lambda *_: False)
             monkeypatch.delattr(page_cache, "send")
             assert await read_response(reader) == (1, EXPECTED[RANGE])

@@ -14,7 +14,7 @@ from cryptography.hazmat.primitives.serialization import BestAvailableEncryption
 from raftlog.config.loading import load
 from raftlog.config.node import Settings
 from raftlog.errors import ConfigError
-from raftlog.local.authority import Authority
+from raftlog.local.security.authority import Authority
 from raftlog.network.security import keystores
 from raftlog.network.security.certificates import tls_context
 from raftlog.network.security.keystores import read_apart, read_stores

@@ -21,7 +21,7 @@ from cryptography.hazmat.primitives.serialization import BestAvailableEncryption
 from raftlog.config.loading import load
 from raftlog.config.node import Settings
 from raftlog.errors import ConfigError
-from raftlog.local.authority import Authority
+from raftlog.local.security.authority import Authority
 from raftlog.network import gate
 from raftlog.network.connection import RequestContext
 from raftlog.network.listener import Listener, OsNetwork

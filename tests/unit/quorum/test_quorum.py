@@ -28,7 +28,7 @@ from raftlog.quorum.peers import transport
 from raftlog.quorum.quorum import RAFT_API_KEY, Quorum
 from raftlog.quorum.voter_set import Address
 from raftlog.server.dispatch.router import Router
-from raftlog.storage.files import OsFiles
+from raftlog.storage.disk.files import OsFiles
 from tests.waiting import until
 
 WAIT_S_MAX = 60

@@ -8,8 +8,8 @@ import pytest
 
 from raftlog.ids import TopicPartition
 from raftlog.protocol.batches import Compression, Record, encode_batch
-from raftlog.records import unpacking
-from raftlog.records.acquired import GAP, REJECTED, RELEASED, Acquired
+from raftlog.records.fetching import unpacking
+from raftlog.records.share_groups.acquired import GAP, REJECTED, RELEASED, Acquired
 
 
 def batch(offset: int, count: int, size_bytes: int = 1) -> bytes:

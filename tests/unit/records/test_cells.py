@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from raftlog.records.codec import Codec, Schema, Unconvertible
+from raftlog.records.schemas.codec import Codec, Schema, Unconvertible
 
 
 def avro(kind: Any) -> Schema:

@@ -18,7 +18,7 @@ from confluent_kafka.serialization import SerializationContext
 from google.protobuf import json_format
 from google.protobuf.message_factory import GetMessageClass
 
-from raftlog.records.codec import Codec, Schema, Unconvertible, frame_of
+from raftlog.records.schemas.codec import Codec, Schema, Unconvertible, frame_of
 from raftlog.registry.formats.protobuf import Protobuf
 from tests.generated_schemas import AvroSchema, fill, json_schema, json_value, protobuf_schema
 from tests.seeds import seeds

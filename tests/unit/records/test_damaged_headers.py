@@ -13,9 +13,10 @@ from raftlog.client.errors import ClientError
 from raftlog.codes import ApiKey, Code
 from raftlog.ids import TopicPartition
 from raftlog.protocol.batches import Record, encode_batch, parse_header
-from raftlog.records import fetcher, leaders, reader, stalls
-from raftlog.records.links import Request
-from raftlog.records.reader import Events, Reader, Selection
+from raftlog.records.fetching import fetcher, leaders, stalls
+from raftlog.records.fetching.broker_threads import Request
+from raftlog.records.reading import reader
+from raftlog.records.reading.reader import Events, Reader, Selection
 
 KEY, OTHER = TopicPartition("t", 0), TopicPartition("t", 1)
 SESSION: Any = Fields(servers=[], reach=lambda: ("host", 9))

@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 
 from raftlog import ClientError
-from raftlog.records.codec import Codec, Schema, prefix_of
-from raftlog.records.conversion import Decoder
-from raftlog.records.filters import compile_filter
-from raftlog.records.text import Consumed, records_of_lines
+from raftlog.records.reading.filters import compile_filter
+from raftlog.records.schemas.codec import Codec, Schema, prefix_of
+from raftlog.records.schemas.conversion import Decoder
+from raftlog.records.text.lines import Consumed, records_of_lines
 
 KINDS = [{"type": "record", "name": f"shop.{name}", "fields": [{"name": "id", "type": "int"}]} for name in ("Opened", "Closed")]
 FIELDS: dict[str, Any] = {

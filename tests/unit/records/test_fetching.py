@@ -12,8 +12,8 @@ from raftlog.client.errors import ClientError, Refused
 from raftlog.codes import Code
 from raftlog.ids import TopicPartition
 from raftlog.protocol.batches import Compression, Record, decode_records, encode_batch
-from raftlog.records import fetching
-from raftlog.records.unpacking import Batches, DamagedBatch
+from raftlog.records.fetching import single_fetch
+from raftlog.records.fetching.unpacking import Batches, DamagedBatch
 
 PARTITION = TopicPartition("t", 0)
 BROKERS: Any = SimpleNamespace(leaders=lambda _topics: {})
@@ -25,11 +25,11 @@ def batch(offset: int, *values: bytes, control: bool = False) -> bytes:
 
 def test_a_batch_is_unpacked_only_if_it_is_wanted_and_small_enough(monkeypatch: pytest.MonkeyPatch) -> None:
     data = batch(0, b"a", b"b") + batch(2, b"", control=True) + batch(3, b"c") + batch(4, bytes(200_000))
-    monkeypatch.setattr(fetching, "fetch", lambda _, offsets, **__: {PARTITION: Batches(PARTITION, data, offsets[PARTITION])})
-    monkeypatch.setattr(fetching, "UNPACKED_BYTES_MAX", 100_000)
-    assert [record.value for record in fetching.read_windows(BROKERS, {PARTITION: (1, 4)})] == [b"b", b"c"]
+    monkeypatch.setattr(single_fetch, "fetch", lambda _, offsets, **__: {PARTITION: Batches(PARTITION, data, offsets[PARTITION])})
+    monkeypatch.setattr(single_fetch, "UNPACKED_BYTES_MAX", 100_000)
+    assert [record.value for record in single_fetch.read_windows(BROKERS, {PARTITION: (1, 4)})] == [b"b", b"c"]
     with pytest.raises(ClientError, match=r"t-0: the batch at offset 4 has more than .* raftlog consume .*--offset 4"):
-        list(fetching.read_windows(BROKERS, {PARTITION: (0, 5)}))
+        list(single_fetch.read_windows(BROKERS, {PARTITION: (0, 5)}))
 
 
 @pytest.mark.parametrize("is_known", [False, True])
@@ -50,13 +50,13 @@ def test_damage_is_passed_only_on_request(is_known: bool, monkeypatch: pytest.Mo
         later = [content for each, content in batches.items() if each.stop > offset]
         return {PARTITION: Batches(PARTITION, later[0] if is_known else b"".join(later), offset)}
 
-    monkeypatch.setattr(fetching, "fetch", fetch)
+    monkeypatch.setattr(single_fetch, "fetch", fetch)
     windows = {PARTITION: (0, 1003)}
     with pytest.raises(DamagedBatch, match="offset 2"):
-        list(fetching.read_windows(BROKERS, windows))
+        list(single_fetch.read_windows(BROKERS, windows))
 
-    skipped: list[fetching.Skipped] = []
-    records = fetching.read_windows(BROKERS, windows, on_skipped=skipped.append)
+    skipped: list[single_fetch.Skipped] = []
+    records = single_fetch.read_windows(BROKERS, windows, on_skipped=skipped.append)
     assert [record.value for record in records] == [b"a", b"b", b"c"]
     assert [each.offsets for each in skipped] == [damaged]
     assert len(asked) < 20
@@ -68,9 +68,9 @@ def test_a_window_loses_only_its_deleted_records(window: tuple[int, int], values
         offset = offsets[PARTITION]
         return {PARTITION: Batches(PARTITION, batch(0, b"a", b"b", b"c"), offset) if 1 <= offset < 3 else Refused(Code.OFFSET_OUT_OF_RANGE, "gone")}
 
-    monkeypatch.setattr(fetching, "fetch", fetch)
-    monkeypatch.setattr(fetching, "bounds_of", lambda *_, **__: {PARTITION: (1, 3)})
-    assert [record.value for record in fetching.read_windows(BROKERS, {PARTITION: window})] == values
+    monkeypatch.setattr(single_fetch, "fetch", fetch)
+    monkeypatch.setattr(single_fetch, "bounds_of", lambda *_, **__: {PARTITION: (1, 3)})
+    assert [record.value for record in single_fetch.read_windows(BROKERS, {PARTITION: window})] == values
 
 
 def test_records_are_unpacked_as_the_protocol_reads_them() -> None:
@@ -94,8 +94,8 @@ def test_aborted_transactions_are_left_out() -> None:
 
 
 def test_the_console_shows_no_time_for_a_timestamp_of_minus_one(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(fetching, "fetch", lambda *_, **__: {PARTITION: Batches(PARTITION, encode_batch([Record(0, -1, None, b"v")]), 0)})
-    assert [record.timestamp_ms for record in fetching.read_windows(BROKERS, {PARTITION: (0, 1)})] == [None]
+    monkeypatch.setattr(single_fetch, "fetch", lambda *_, **__: {PARTITION: Batches(PARTITION, encode_batch([Record(0, -1, None, b"v")]), 0)})
+    assert [record.timestamp_ms for record in single_fetch.read_windows(BROKERS, {PARTITION: (0, 1)})] == [None]
 
 
 @pytest.mark.parametrize(("position", "value", "reason"), [(57, 1, "more than the 1 records"), (23, 1, "the offset 2, which is outside")])

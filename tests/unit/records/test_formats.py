@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 
-from raftlog.records.codec import Codec, Format, Schema
 from raftlog.records.formats.avro import Avro
 from raftlog.records.formats.json_schema import JsonSchema
 from raftlog.records.formats.problems import Mismatch
 from raftlog.records.formats.protobuf import Protobuf
+from raftlog.records.schemas.codec import Codec, Format, Schema
 
 SEAL = {"type": "fixed", "name": "Seal", "namespace": "shop", "size": 2}
 

@@ -13,9 +13,9 @@ from raftlog.client.lookups import EARLIEST, LATEST
 from raftlog.codes import ApiKey, Code
 from raftlog.ids import NO_UUID, TopicPartition
 from raftlog.protocol.batches import Record, encode_batch
-from raftlog.records import fetcher, leaders
-from raftlog.records.fetcher import Doubted, Fetcher, Lost, Recreated
-from raftlog.records.links import Request
+from raftlog.records.fetching import fetcher, leaders
+from raftlog.records.fetching.broker_threads import Request
+from raftlog.records.fetching.fetcher import Doubted, Fetcher, Lost, Recreated
 
 KEY = TopicPartition("t", 0)
 OLD, NEW = UUID(int=1), UUID(int=2)

@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from raftlog.records.codec import Codec, Schema, Unconvertible
 from raftlog.records.formats.problems import DEPTH_MAX
 from raftlog.records.formats.values import varint
+from raftlog.records.schemas.codec import Codec, Schema, Unconvertible
 
 ID = b"\0\0\0\0\1"
 CHAIN = {"type": "record", "name": "N", "fields": [{"name": "next", "type": ["null", "N"]}]}

@@ -14,18 +14,9 @@ from raftlog_cli.commands.records.printer import coloured_json
 from raftlog_cli.commands.records.produce import parse_headers
 
 from raftlog.client.errors import ClientError, InvalidArgument
-from raftlog.records.filters import compile_filter
-from raftlog.records.input import lines_from, opened
-from raftlog.records.text import (
-    Consumed,
-    Record,
-    compile_format,
-    headers_text,
-    json_line,
-    records_of_csv,
-    records_of_json,
-    records_of_lines,
-)
+from raftlog.records.reading.filters import compile_filter
+from raftlog.records.text.input import lines_from, opened
+from raftlog.records.text.lines import Consumed, Record, compile_format, headers_text, json_line, records_of_csv, records_of_json, records_of_lines
 
 CONSUMED = Consumed("flights", 3, 42, 1700000000000, b"UA", b"late", [("a", b"1"), ("b", None)])
 

@@ -2,10 +2,10 @@
 
 import pytest
 
-from raftlog.records.declared_types import parse_type
 from raftlog.records.formats.problems import Mismatch
 from raftlog.records.formats.values import Cell
-from raftlog.records.typed_cells import _value_of
+from raftlog.records.schemas.declared_types import parse_type
+from raftlog.records.schemas.typed_cells import _value_of
 
 
 @pytest.mark.parametrize("unit", ["s", "ns"])

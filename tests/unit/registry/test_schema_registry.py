@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 
 from raftlog.errors import ConfigError
-from raftlog.local.authority import Authority
+from raftlog.local.security.authority import Authority
 from raftlog.registry.serving import serving
 from raftlog.registry.topic import Topic
 from raftlog.testing import AsyncCluster, Cluster

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from uuid import UUID
 
+from raftlog.core.archive.segments import RemoteName
 from raftlog.core.coordinators.groups import codec
 from raftlog.core.coordinators.groups.classic.records import GroupKey, GroupValue, MemberValue
 from raftlog.core.coordinators.groups.consumer import records as consumer
@@ -13,7 +14,6 @@ from raftlog.core.coordinators.groups.share import records as share_group
 from raftlog.core.coordinators.groups.streams import records as streams
 from raftlog.core.coordinators.share import records as share
 from raftlog.core.coordinators.share.batches import StateBatch
-from raftlog.core.tiering.segments import RemoteName
 from raftlog.protocol.batches import Record, decode_records, encode_batch
 from raftlog.protocol.control_records import encode_end_marker
 from raftlog.restore.groups import GroupLog, MovedGroup, RestoredGroups, restore_groups

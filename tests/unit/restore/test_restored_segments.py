@@ -13,12 +13,12 @@ from uuid import UUID
 
 import pytest
 
+from raftlog.core.archive.moments import Cut, MomentId
+from raftlog.core.archive.objects import BLOCK_BYTES, INDEXES, LOG, MANIFEST, Indexes, Manifest, encode_objects, key_of
+from raftlog.core.archive.progress import Position
+from raftlog.core.archive.segments import RemoteName, RemoteSegment
 from raftlog.core.log.checkpoint_text import format_checkpoint
 from raftlog.core.log.producers import ProducerStates
-from raftlog.core.tiering.moments import Cut, MomentId
-from raftlog.core.tiering.objects import BLOCK_BYTES, INDEXES, LOG, MANIFEST, Indexes, Manifest, encode_objects, key_of
-from raftlog.core.tiering.progress import Position
-from raftlog.core.tiering.segments import RemoteName, RemoteSegment
 from raftlog.errors import StoreError
 from raftlog.protocol.batches import EPOCH_END, Record, encode_batch, iterate_headers, parse_header, patch
 from raftlog.protocol.checksum import crc32c

@@ -9,11 +9,11 @@ from uuid import UUID
 
 import pytest
 
+from raftlog.core.archive.segments import RemoteName
 from raftlog.core.coordinators.groups import codec
 from raftlog.core.coordinators.groups.records import CoordinatorRecord, OffsetKey, OffsetValue
 from raftlog.core.coordinators.transactions import records
 from raftlog.core.coordinators.transactions.transaction import Transaction
-from raftlog.core.tiering.segments import RemoteName
 from raftlog.errors import InvalidProducerEpoch
 from raftlog.ids import GROUP_METADATA_TOPIC, TRANSACTION_STATE_TOPIC, TopicPartition
 from raftlog.protocol.batches import Record, decode_batch, decode_records, encode_batch, parse_header

@@ -12,7 +12,7 @@ import pytest
 from asking import router_of
 
 from raftlog.broker.cluster.producer_ids import ProducerIds
-from raftlog.broker.replication.reads import (
+from raftlog.broker.replication.partitions.reads import (
     EpochEnd,
     Fetched,
     FetchLimits,
@@ -45,7 +45,7 @@ from raftlog.server.apis.fetch import FetchHandlers
 from raftlog.server.apis.log_queries import LogQueryHandlers
 from raftlog.server.apis.produce import ProduceHandler
 from raftlog.server.apis.transactions import ProducerIdHandlers
-from raftlog.storage.appending import Appended
+from raftlog.storage.log.appending import Appended
 
 TOPIC_ID = uuid.UUID(int=1234)
 BATCH = encode_batch([Record(0, 1000, None, b"value", ())])

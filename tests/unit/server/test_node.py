@@ -21,7 +21,7 @@ from raftlog.protocol.messages import ApiKey
 from raftlog.quorum.disk.snapshots import read_bootstrap_checkpoint, write_bootstrap_checkpoint
 from raftlog.server.metrics.loop_watch import LoopWatch
 from raftlog.server.node import Node, NodeFailed
-from raftlog.storage.files import OsFiles
+from raftlog.storage.disk.files import OsFiles
 from raftlog.testing.cluster import Cluster
 
 

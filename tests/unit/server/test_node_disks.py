@@ -16,8 +16,8 @@ from raftlog.errors import RaftlogError, StorageError
 from raftlog.ids import TopicPartition
 from raftlog.protocol.messages import ApiKey
 from raftlog.server.node import Node
-from raftlog.storage import inventory
-from raftlog.storage.files import OsFiles
+from raftlog.storage.disk.files import OsFiles
+from raftlog.storage.side_files import inventory
 
 
 def test_a_node_goes_on_without_a_failed_directory_and_uses_it_again_after_a_restart(tmp_path: Path) -> None:

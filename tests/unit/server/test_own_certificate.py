@@ -16,8 +16,8 @@ from raftlog.client.session import Session
 from raftlog.config.loading import load
 from raftlog.doctor.checks import examine
 from raftlog.doctor.facts import Broker, Facts
-from raftlog.local.authority import VALID_DAYS, Authority, hosts_in
-from raftlog.local.node_files import edit_properties, read_properties
+from raftlog.local.files.node_files import edit_properties, read_properties
+from raftlog.local.security.authority import VALID_DAYS, Authority, hosts_in
 from raftlog.server.own_certificate import Flaw, flaws_of
 
 DAY_S = 24 * 3600
@@ -85,7 +85,7 @@ def test_the_end_of_a_certificate_is_foreseen(config: Path) -> None:
 
 def test_an_authority_that_expires_is_renewed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
     with monkeypatch.context() as patch:
-        patch.setattr("raftlog.local.authority.VALID_DAYS", 5)
+        patch.setattr("raftlog.local.security.authority.VALID_DAYS", 5)
         assert run(["quorum", "init", "--secure", "--node-id", "1", "--voters", "1@127.0.0.1:7001", "--dir", str(tmp_path)]) == 0
     config, trusted = tmp_path / "server.properties", tmp_path / "security" / "ca.pem"
     foreign, old = Authority.create("another").certificate, config.with_name("node.pem").read_bytes()

@@ -19,7 +19,7 @@ from raftlog.protocol.batches import Record, encode_batch, parse_header
 from raftlog.protocol.frames import MalformedFrame
 from raftlog.protocol.messages import ApiKey
 from raftlog.server.apis.produce import ProduceHandler
-from raftlog.storage.appending import Appended
+from raftlog.storage.log.appending import Appended
 
 BATCH = encode_batch([Record(0, 1000, None, b"value", ())])
 

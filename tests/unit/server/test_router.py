@@ -18,7 +18,7 @@ from raftlog.protocol.messages import API_VERSIONS, ApiKey, Fields, MalformedFra
 from raftlog.server.apis import APIS
 from raftlog.server.authorization.needs import OPEN
 from raftlog.server.dispatch.api import NO_VERSION, Api, Listeners
-from raftlog.server.dispatch.crowds import REQUESTS_PER_TURN_MAX
+from raftlog.server.dispatch.burst_limiter import REQUESTS_PER_TURN_MAX
 from raftlog.server.dispatch.router import Router, error_fields
 from raftlog.server.dispatch.serving import make_router
 

@@ -85,7 +85,7 @@ def test_a_node_serves_until_it_gets_a_signal(directory: Path) -> None:
 
 HANGING_START = """
 import asyncio, sys
-from raftlog.storage.directory import LogDirectory
+from raftlog.storage.directories.directory import LogDirectory
 
 async def recover(self, *_):
     print("recovering", file=sys.stderr, flush=True)

@@ -11,8 +11,8 @@ import pytest
 
 from raftlog.config.loading import load
 from raftlog.errors import ConfigError
-from raftlog.local.authority import Authority
 from raftlog.local.ports import free_ports
+from raftlog.local.security.authority import Authority
 from raftlog.network.listener import OsNetwork
 from raftlog.server.metrics.scrapes import REQUEST_BYTES_MAX, ScrapeListener
 

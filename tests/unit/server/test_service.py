@@ -28,7 +28,7 @@ from raftlog.config.node import KEYS
 from raftlog.config.variables import settings_in, variable_of
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.errors import ConfigError
-from raftlog.local.node_files import found_cluster_id
+from raftlog.local.files.node_files import found_cluster_id
 from raftlog.network.listener import OsNetwork
 from raftlog.network.peer_login import PeerLogin
 from raftlog.network.peers import PeerConnection, PeerUnreachable
@@ -37,7 +37,7 @@ from raftlog.server.service.answering import WaitingVoter
 from raftlog.server.service.asking import Answer, Reply, Silence, Waiting, ask_controllers
 from raftlog.server.service.managed import ManagedNode, ServiceOptions
 from raftlog.server.service.volumes import Evidence, decide, is_empty, is_known
-from raftlog.storage.files import OsFiles
+from raftlog.storage.disk.files import OsFiles
 from tests.waiting import WAIT_S, eventually
 
 THREE = {"RAFTLOG_CONTROLLER_QUORUM_VOTERS": "0@a:2,1@b:2,2@c:2", "RAFTLOG_LISTENERS": "PLAINTEXT://h:1,CONTROLLER://h:2"}

@@ -20,7 +20,7 @@ from raftlog.network.peers import PeerConnection
 from raftlog.protocol.batches import Record, decode_records, encode_batch
 from raftlog.protocol.messages import ApiKey, Fields
 from raftlog.server.node import Node
-from raftlog.storage.files import OsFiles
+from raftlog.storage.disk.files import OsFiles
 
 TIMEOUT_MS = 60_000
 CLUSTER_ID = format_uuid(uuid.uuid4())

@@ -14,9 +14,9 @@ from raftlog.config.topic import TopicConfig
 from raftlog.environment import Clock, Files
 from raftlog.ids import TopicPartition
 from raftlog.protocol.batches import Record, encode_batch, iterate_headers
-from raftlog.storage.appending import Appended, AppendOrigin
-from raftlog.storage.handles import OpenFiles, PartitionDirectory
-from raftlog.storage.log import Log
+from raftlog.storage.disk.handles import OpenFiles, PartitionDirectory
+from raftlog.storage.log.appending import Appended, AppendOrigin
+from raftlog.storage.log.log import Log
 
 T0 = 1_700_000_000_000
 NAME = TopicPartition("flights", 3)

@@ -8,15 +8,15 @@ from uuid import UUID
 
 import pytest
 
+from raftlog.core.archive.envelope import NewerFormat, seal, unseal
+from raftlog.core.archive.owners import Link, link_key, tokens_of
+from raftlog.core.archive.state import Head, Stamp, decode_state, encode_state, state_key
 from raftlog.core.metadata import records as r
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.core.metadata.replay import apply_batch
-from raftlog.core.tiering.envelope import NewerFormat, seal, unseal
-from raftlog.core.tiering.owners import Link, link_key, tokens_of
-from raftlog.core.tiering.state import Head, Stamp, decode_state, encode_state, state_key
 from raftlog.errors import ObjectDamaged, StoreError
 from raftlog.slices import at_once
-from raftlog.storage.archived_cluster import add_link, read_owner, read_state, take_over
+from raftlog.storage.archive.archived_cluster import add_link, read_owner, read_state, take_over
 from raftlog.testing.simulation.memory_store import MemoryStore
 
 

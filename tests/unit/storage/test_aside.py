@@ -12,10 +12,10 @@ from raftlog.environment import Environment
 from raftlog.errors import StorageError
 from raftlog.network.listener import OsNetwork
 from raftlog.protocol.batches import decode_records
-from raftlog.storage import aside
-from raftlog.storage.appending import AppendOrigin
-from raftlog.storage.files import OsFiles
-from raftlog.storage.log import Log
+from raftlog.storage.directories import set_aside_logs
+from raftlog.storage.disk.files import OsFiles
+from raftlog.storage.log.appending import AppendOrigin
+from raftlog.storage.log.log import Log
 from raftlog.storage.manager import LogManager
 from raftlog.testing.simulation.memory_files import MemoryFiles
 
@@ -34,7 +34,7 @@ def filled(files: MemoryFiles) -> Log:
 
 
 def offsets_in(files: MemoryFiles, path: str) -> list[int]:
-    return [record.offset for segment in aside.segments_in(files, path) for record in decode_records(files.read(segment))]
+    return [record.offset for segment in set_aside_logs.segments_in(files, path) for record in decode_records(files.read(segment))]
 
 
 def test_a_power_loss_at_any_step_leaves_one_whole_copy_after_the_next_attempt() -> None:
@@ -48,16 +48,16 @@ def test_a_power_loss_at_any_step_leaves_one_whole_copy_after_the_next_attempt()
 
         files.on_operation = fail
         try:
-            done, _ = run(aside.copy_tail(files, log, 3, reason="test", now_ms=T0))
+            done, _ = run(set_aside_logs.copy_tail(files, log, 3, reason="test", now_ms=T0))
         except PowerLoss:
             done = None
         files.on_operation = None
         files.crash(random.Random(steps))
         assert done is None or offsets_in(files, done) == list(range(2, 12))
         log = open_log(files)
-        path, found = run(aside.copy_tail(files, log, 3, reason="test", now_ms=T0))
-        assert aside.find(files, "/data") == [path] and offsets_in(files, path) == list(range(2, 12))
-        assert aside.read(files, path, now_ms=0) == found and (found.start_offset, found.end_offset) == (2, 12)
+        path, found = run(set_aside_logs.copy_tail(files, log, 3, reason="test", now_ms=T0))
+        assert set_aside_logs.find(files, "/data") == [path] and offsets_in(files, path) == list(range(2, 12))
+        assert set_aside_logs.read(files, path, now_ms=0) == found and (found.start_offset, found.end_offset) == (2, 12)
         assert len(decode_records(read_all(log))) == 12
         if done is not None:
             assert steps > 5
@@ -66,30 +66,30 @@ def test_a_power_loss_at_any_step_leaves_one_whole_copy_after_the_next_attempt()
 
 
 def test_a_large_copy_has_several_segments(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(aside, "SEGMENT_BYTES_MAX", 200)
+    monkeypatch.setattr(set_aside_logs, "SEGMENT_BYTES_MAX", 200)
     files = MemoryFiles()
-    path, found = run(aside.copy_tail(files, filled(files), 0, reason="test", now_ms=T0))
-    assert len(aside.segments_in(files, path)) == 3 and offsets_in(files, path) == list(range(12))
-    files.remove(f"{path}/{aside.DESCRIPTION}")
-    guessed = aside.read(files, path, now_ms=T0)
+    path, found = run(set_aside_logs.copy_tail(files, filled(files), 0, reason="test", now_ms=T0))
+    assert len(set_aside_logs.segments_in(files, path)) == 3 and offsets_in(files, path) == list(range(12))
+    files.remove(f"{path}/{set_aside_logs.DESCRIPTION}")
+    guessed = set_aside_logs.read(files, path, now_ms=T0)
     assert (guessed.name, guessed.topic_id, guessed.size_bytes) == (found.name, found.topic_id, found.size_bytes)
 
 
 @pytest.mark.parametrize("content", [b"", b'{"version": 1, "top', b"{}", b'{"topic": "\xff"}', b'{"x":' + b"[" * 100_000], ids=range(5))
 def test_a_damaged_description_does_not_hide_the_records(content: bytes) -> None:
     files = MemoryFiles()
-    path, found = run(aside.copy_tail(files, filled(files), 0, reason="test", now_ms=T0))
-    files.replace(f"{path}/{aside.DESCRIPTION}", content)
-    guessed = aside.read(files, path, now_ms=T0)
-    assert (guessed.name, guessed.size_bytes, guessed.reason) == (found.name, found.size_bytes, aside.DAMAGED_REASON)
+    path, found = run(set_aside_logs.copy_tail(files, filled(files), 0, reason="test", now_ms=T0))
+    files.replace(f"{path}/{set_aside_logs.DESCRIPTION}", content)
+    guessed = set_aside_logs.read(files, path, now_ms=T0)
+    assert (guessed.name, guessed.size_bytes, guessed.reason) == (found.name, found.size_bytes, set_aside_logs.DAMAGED_REASON)
 
 
 def test_an_earlier_copy_that_was_cut_off_is_written_again() -> None:
     files = MemoryFiles()
     log = filled(files)
-    path, _ = run(aside.copy_tail(files, log, 0, reason="test", now_ms=T0))
-    files.replace(aside.segments_in(files, path)[0], b"")
-    run(aside.copy_tail(files, log, 0, reason="test", now_ms=T0))
+    path, _ = run(set_aside_logs.copy_tail(files, log, 0, reason="test", now_ms=T0))
+    files.replace(set_aside_logs.segments_in(files, path)[0], b"")
+    run(set_aside_logs.copy_tail(files, log, 0, reason="test", now_ms=T0))
     assert offsets_in(files, path) == list(range(12))
 
 
@@ -102,7 +102,7 @@ def test_a_failed_sync_leaves_nothing() -> None:
     log = filled(files)
     files.on_operation = fail
     with pytest.raises(StorageError):
-        run(aside.copy_tail(files, log, 0, reason="test", now_ms=T0))
+        run(set_aside_logs.copy_tail(files, log, 0, reason="test", now_ms=T0))
     assert files.list("/data") == ["flights-3"]
 
 
@@ -111,8 +111,8 @@ def test_records_have_one_path_if_the_log_directory_ends_with_a_slash(tmp_path: 
         manager = LogManager(Environment(ManualClock(), random.Random(1), OsFiles(), OsNetwork()), settings_for(f"{tmp_path}/"))
         await manager.open("cluster", 1)
         directory, log = manager.directories[0], manager.create(NAME, TOPIC_ID, config_of())
-        directory.keep_as(log, path := aside.path_for(log, b""))
+        directory.keep_as(log, path := set_aside_logs.path_for(log, b""))
         await manager.close()
-        assert aside.find(OsFiles(), directory.path) == [path]
+        assert set_aside_logs.find(OsFiles(), directory.path) == [path]
 
     run(main())

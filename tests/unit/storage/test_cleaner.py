@@ -18,12 +18,12 @@ from raftlog.errors import StorageError
 from raftlog.ids import TopicPartition
 from raftlog.protocol.batches import Record, decode_records, encode_batch, iterate_headers
 from raftlog.protocol.compression import Compression
-from raftlog.storage.appending import AppendOrigin
-from raftlog.storage.checkpoints import parse_offsets
-from raftlog.storage.cleaner import LogCleaner
-from raftlog.storage.files import OsFiles
-from raftlog.storage.log import Log
+from raftlog.storage.compaction.cleaner import LogCleaner
+from raftlog.storage.disk.files import OsFiles
+from raftlog.storage.log.appending import AppendOrigin
+from raftlog.storage.log.log import Log
 from raftlog.storage.manager import LogManager
+from raftlog.storage.side_files.checkpoints import parse_offsets
 from tests.waiting import until
 
 COMPACT = config_of(segment_bytes=1024, cleanup_policy=("compact",))

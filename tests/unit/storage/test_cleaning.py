@@ -12,9 +12,9 @@ from storage_helpers import T0, ManualClock, config_of, last_end_offset, new_log
 from raftlog.errors import RecordsDamaged, StorageError
 from raftlog.protocol.batches import Record, decode_records, encode_batch, iterate_batches, iterate_headers
 from raftlog.protocol.compression import Compression
-from raftlog.storage.cleaning import Abandoned, LogCleaning, LogToClean, assess
-from raftlog.storage.log import Log
-from raftlog.storage.timestamps import offset_for_timestamp, offset_of_max_timestamp
+from raftlog.storage.compaction.compaction_round import Abandoned, LogCleaning, LogToClean, assess
+from raftlog.storage.log.log import Log
+from raftlog.storage.reads.timestamps import offset_for_timestamp, offset_of_max_timestamp
 from raftlog.testing.simulation.memory_files import MemoryFiles
 from tests.seeds import seeds
 

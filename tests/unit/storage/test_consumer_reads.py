@@ -12,9 +12,9 @@ from raftlog.protocol.batches import Record, decode_batch, decode_records, encod
 from raftlog.protocol.compression import Compression
 from raftlog.protocol.partial_batches import content_of, place_records, with_records, without_records
 from raftlog.slices import at_once
-from raftlog.storage import consumer_reads
-from raftlog.storage.consumer_reads import has_record, read_records, without_empty_batches
-from raftlog.storage.log import Log
+from raftlog.storage.log.log import Log
+from raftlog.storage.reads import consumer_reads
+from raftlog.storage.reads.consumer_reads import has_record, read_records, without_empty_batches
 from raftlog.testing.simulation.memory_files import MemoryFiles
 from tests.seeds import seeds
 

@@ -12,10 +12,11 @@ from storage_helpers import T0, ManualClock, append, batch, config_of, new_log, 
 from raftlog.core.log.transactions import AbortedTransaction
 from raftlog.errors import RecordsDamaged
 from raftlog.protocol.batches import iterate_headers
-from raftlog.storage import lending, segment, segment_checks
-from raftlog.storage.log import Log
-from raftlog.storage.repairs import Replacement, SegmentRepairs
-from raftlog.storage.timestamps import offset_for_timestamp, offset_of_max_timestamp
+from raftlog.storage.log.log import Log
+from raftlog.storage.log.repairs import Replacement, SegmentRepairs
+from raftlog.storage.reads import zero_copy
+from raftlog.storage.reads.timestamps import offset_for_timestamp, offset_of_max_timestamp
+from raftlog.storage.segments import segment, segment_checks
 from raftlog.testing.simulation.memory_files import MemoryFiles
 
 FIRST = "/data/flights-3/00000000000000000000"
@@ -65,7 +66,7 @@ def damaged(suffix: str, damage: Damage, *, is_rolled: bool = True) -> Log:
 @pytest.mark.parametrize("is_rolled", [True, False])
 @pytest.mark.parametrize("name", OFFSETS)
 def test_reads_find_their_batches(name: str, is_rolled: bool, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> None:
-    monkeypatch.setattr(lending, "LENT_BYTES_MIN", 1)
+    monkeypatch.setattr(zero_copy, "LENT_BYTES_MIN", 1)
     log = damaged(".index", OFFSETS[name], is_rolled=is_rolled)
     assert log.log_end_offset == COUNT + is_rolled
 
@@ -74,7 +75,7 @@ def test_reads_find_their_batches(name: str, is_rolled: bool, monkeypatch: pytes
             data = await log.read_cold(offset, size_bytes_max=4 * SIZE + 20, end_offset=35)
             assert [header.base_offset for _, header in iterate_headers(data)] == list(range(offset, min(offset + 4, 35)))
             assert len(data) % SIZE == 0
-            assert lending.lend(log, offset, size_bytes_max=4 * SIZE + 20, end_offset=35, high_watermark=35) in (data, b"")
+            assert zero_copy.lend(log, offset, size_bytes_max=4 * SIZE + 20, end_offset=35, high_watermark=35) in (data, b"")
 
     run(main())
     if is_rolled:

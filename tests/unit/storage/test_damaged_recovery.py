@@ -10,13 +10,13 @@ from storage_helpers import TOPIC_ID, ManualClock, append, config_of, idempotent
 from raftlog.errors import RecordsDamaged
 from raftlog.ids import NO_LEADER_EPOCH
 from raftlog.protocol.batches import parse_header
-from raftlog.storage import checkpoints
 from raftlog.storage.damage.inspection import ExpectedSegment, Pace
 from raftlog.storage.damage.salvage import salvage
-from raftlog.storage.log import Log
-from raftlog.storage.repairs import Replacement, SegmentRepairs
-from raftlog.storage.scanning import Scan
-from raftlog.storage.segment_reader import SegmentReader
+from raftlog.storage.log.log import Log
+from raftlog.storage.log.repairs import Replacement, SegmentRepairs
+from raftlog.storage.segments.scanning import Scan
+from raftlog.storage.segments.segment_reader import SegmentReader
+from raftlog.storage.side_files import checkpoints
 from raftlog.testing.simulation.memory_files import MemoryFiles
 
 DIRECTORY = "/data/flights-3"

@@ -17,8 +17,8 @@ from raftlog.environment import Environment, Network
 from raftlog.errors import StorageError
 from raftlog.ids import LeaderEpoch, Offset
 from raftlog.protocol.batches import decode_batch, iterate_batches
-from raftlog.storage import file_systems
-from raftlog.storage.log import Log
+from raftlog.storage.disk import file_systems
+from raftlog.storage.log.log import Log
 from raftlog.storage.manager import LogManager
 from raftlog.testing.simulation.memory_files import MemoryFiles
 from tests.seeds import seeds

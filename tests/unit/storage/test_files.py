@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 
 from raftlog.errors import StorageError
-from raftlog.storage.files import OsFiles
-from raftlog.storage.handles import OpenFiles
-from raftlog.storage.indexes import OffsetIndex, TimeIndex
+from raftlog.storage.disk.files import OsFiles
+from raftlog.storage.disk.handles import OpenFiles
+from raftlog.storage.segments.indexes import OffsetIndex, TimeIndex
 from tests.open_files import open_files
 
 
@@ -121,7 +121,7 @@ def test_a_cancelled_write_ends_before_the_next_begins(tmp_path: Path, monkeypat
         assert cancelled.cancelled()
         await files.replace_later(path, b"new")
 
-    monkeypatch.setattr("raftlog.storage.files.sync_file", slow_fsync)
+    monkeypatch.setattr("raftlog.storage.disk.files.sync_file", slow_fsync)
     asyncio.run(main())
     assert files.read(path) == b"new"
 

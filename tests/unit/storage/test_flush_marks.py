@@ -14,12 +14,12 @@ from storage_helpers import NAME, TOPIC_ID, ManualClock, append, batch, config_o
 from raftlog.environment import Environment
 from raftlog.errors import StorageError
 from raftlog.ids import TopicPartition
-from raftlog.storage import flush_marks
-from raftlog.storage.file_systems import LOGS_SYNCED_EACH_MAX
-from raftlog.storage.files import OsFiles
+from raftlog.storage.disk.file_systems import LOGS_SYNCED_EACH_MAX
+from raftlog.storage.disk.files import OsFiles
 from raftlog.storage.manager import LogManager
-from raftlog.storage.scanning import Scan
-from raftlog.storage.segment import Segment
+from raftlog.storage.segments.scanning import Scan
+from raftlog.storage.segments.segment import Segment
+from raftlog.storage.side_files import flush_marks
 from raftlog.testing.simulation.memory_files import MemoryFiles
 from tests.simulation.cluster.flush_mark_runs import DIRECTORY, INTERVAL_BYTES, MARK, compared, marked, reopened, run_marks
 

@@ -15,8 +15,8 @@ import pytest
 
 from raftlog.config.loading import load
 from raftlog.environment import Environment, Files
-from raftlog.storage import files as os_files
-from raftlog.storage.hangs import PROBE_FILE, DiskWatch
+from raftlog.storage.directories.hung_disks import PROBE_FILE, DiskWatch
+from raftlog.storage.disk import files as os_files
 from raftlog.testing.clock import AdvancedClock
 from raftlog.testing.simulation import virtual_time
 from raftlog.testing.simulation.memory_files import MemoryFiles

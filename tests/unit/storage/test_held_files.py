@@ -14,10 +14,11 @@ from storage_helpers import NAME, T0, TOPIC_ID, ManualClock, append, batch, conf
 from raftlog.environment import Environment, Network
 from raftlog.errors import FilesHeld, StorageError
 from raftlog.ids import TopicPartition
-from raftlog.storage import aside, checkpoints
-from raftlog.storage.held import HELD_S_MAX
-from raftlog.storage.log import Log
+from raftlog.storage.directories import set_aside_logs
+from raftlog.storage.disk.locked_files import HELD_S_MAX
+from raftlog.storage.log.log import Log
 from raftlog.storage.manager import LogManager
+from raftlog.storage.side_files import checkpoints
 from raftlog.testing.simulation import virtual_time
 from tests.simulation.cluster import windows
 from tests.simulation.cluster.windows import WindowsMounts
@@ -143,7 +144,7 @@ async def test_a_log_with_a_hole_stays_whole_if_a_stop_comes_before_it_is_set_as
         directory, log = manager.directories[0], manager.logs[NAME]
         assert list(log.segments.bases) == [0, 2, 3] and directory.holed.pop(NAME)
         hold(files, log.segments.active.path())
-        directory.keep_as(log, aside.path_for(log, b""))
+        directory.keep_as(log, set_aside_logs.path_for(log, b""))
         directory.vanished[NAME] = 0
         await manager.close()
         await asyncio.sleep(LONG_S)

@@ -9,9 +9,9 @@ import uuid
 import pytest
 
 from raftlog.errors import StorageError
-from raftlog.storage import inventory
-from raftlog.storage.checkpoints import MetaProperties
-from raftlog.storage.identity_files import heal_identity, scrub_identity
+from raftlog.storage.side_files import inventory
+from raftlog.storage.side_files.checkpoints import MetaProperties
+from raftlog.storage.side_files.identity_files import heal_identity, scrub_identity
 from raftlog.testing.simulation.memory_files import MemoryFiles
 
 META = MetaProperties("MkU3OEVBNTcwNTJENDM2Qg", 1, uuid.UUID(int=2**127 // 3))

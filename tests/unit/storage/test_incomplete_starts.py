@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from raftlog.core.log.transactions import AbortedTransaction
-from raftlog.storage.handles import OpenFiles, PartitionDirectory
-from raftlog.storage.log import Log
-from raftlog.storage.segment_counts import lacks_segments, mark_of, may_end_before
-from raftlog.storage.segment_files import CHECKSUMS_SUFFIX
+from raftlog.storage.directories.segment_counts import lacks_segments, mark_of, may_end_before
+from raftlog.storage.disk.handles import OpenFiles, PartitionDirectory
+from raftlog.storage.log.log import Log
+from raftlog.storage.segments.segment_files import CHECKSUMS_SUFFIX
 from raftlog.testing.simulation.memory_files import MemoryFiles
 from raftlog.testing.simulation.virtual_time import run
 from tests.unit.storage.storage_helpers import NAME, ManualClock, append, batch, config_of, new_log

@@ -10,8 +10,8 @@ import pytest
 from storage_helpers import T0, ManualClock, append, new_log, open_log, read_all, run
 
 from raftlog.protocol.batches import Record, decode_records, encode_batch
-from raftlog.storage.cleaning import LogCleaning, assess
-from raftlog.storage.log import Log
+from raftlog.storage.compaction.compaction_round import LogCleaning, assess
+from raftlog.storage.log.log import Log
 from raftlog.testing.simulation.memory_files import MemoryFiles
 
 RECORD_COUNT = 9

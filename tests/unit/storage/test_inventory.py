@@ -8,9 +8,9 @@ from unittest import mock
 
 import pytest
 
-from raftlog.storage import inventory
-from raftlog.storage.files import OsFiles
-from raftlog.storage.standing import Standing
+from raftlog.storage.directories.log_trust import Standing
+from raftlog.storage.disk.files import OsFiles
+from raftlog.storage.side_files import inventory
 
 NOW_MS = 1_800_000_000_000
 

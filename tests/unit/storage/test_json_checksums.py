@@ -9,8 +9,8 @@ import pytest
 
 from raftlog.protocol.checksum import crc32c
 from raftlog.slices import at_once
-from raftlog.storage.bit_flips import with_bit_restored
-from raftlog.storage.json_checksums import verified, with_checksum
+from raftlog.storage.side_files.bit_flips import with_bit_restored
+from raftlog.storage.side_files.json_checksums import verified, with_checksum
 
 PLAIN = b'{"leaderEpoch":17,"votedId":2}'
 CONTENT = with_checksum(PLAIN)

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 from storage_helpers import append, batch, new_log, open_log, run
 
-from raftlog.storage import lending
-from raftlog.storage.files import OsFiles
+from raftlog.storage.disk.files import OsFiles
+from raftlog.storage.reads import zero_copy
 from raftlog.system import page_cache
 from raftlog.testing.simulation.memory_files import MemoryFiles
 
@@ -23,7 +23,7 @@ def test_a_range_begins_with_the_wanted_batch_if_an_index_entry_covers_several()
     run(log.close())
     entries = b"".join(struct.pack(">II", first + 1, first * len(one)) for first in (1, 3, 5, 7))
     files.replace("/data/flights-3/00000000000000000000.index", entries)
-    lent = lending.lend(open_log(files, clean_shutdown=True), 2, size_bytes_max=500_000, end_offset=9, high_watermark=9)
+    lent = zero_copy.lend(open_log(files, clean_shutdown=True), 2, size_bytes_max=500_000, end_offset=9, high_watermark=9)
     assert lent == files.read("/data/flights-3/00000000000000000000.log")[2 * len(one) : 4 * len(one)]
 
 

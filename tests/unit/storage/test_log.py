@@ -23,11 +23,11 @@ from raftlog.errors import (
     StorageError,
 )
 from raftlog.protocol.batches import Record, decode_records, encode_batch, parse_header, verify
-from raftlog.storage.appending import AppendOrigin
-from raftlog.storage.files import OsFiles
-from raftlog.storage.handles import OpenFiles, PartitionDirectory
-from raftlog.storage.log import Log
-from raftlog.storage.timestamps import offset_for_timestamp, offset_of_max_timestamp
+from raftlog.storage.disk.files import OsFiles
+from raftlog.storage.disk.handles import OpenFiles, PartitionDirectory
+from raftlog.storage.log.appending import AppendOrigin
+from raftlog.storage.log.log import Log
+from raftlog.storage.reads.timestamps import offset_for_timestamp, offset_of_max_timestamp
 from raftlog.testing.simulation.memory_files import MemoryFiles
 
 EVER = 1 << 30

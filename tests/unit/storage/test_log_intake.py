@@ -9,9 +9,9 @@ import pytest
 from raftlog.core.log.intake import OPENED_INLINE_BYTES_MAX, OPENED_INLINE_CONTENT_BYTES_MAX, Intake, UnopenedBatch
 from raftlog.errors import InvalidRecord, InvalidTimestamp, MessageTooLarge
 from raftlog.protocol.batches import Compression, Record, decode_records, encode_batch, iterate_headers, verify
-from raftlog.storage.appending import Appended
-from raftlog.storage.log import Log
-from raftlog.storage.timestamps import offset_for_timestamp
+from raftlog.storage.log.appending import Appended
+from raftlog.storage.log.log import Log
+from raftlog.storage.reads.timestamps import offset_for_timestamp
 from raftlog.testing.simulation.memory_files import MemoryFiles
 from tests.unit.storage.storage_helpers import T0, batch, config_of, new_log, open_log, read_all, run
 

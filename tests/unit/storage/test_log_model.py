@@ -18,8 +18,8 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 from storage_helpers import T0, ManualClock, batch, config_of, last_end_offset, new_log, open_log, read_all, run
 
 from raftlog.protocol.batches import BatchHeader, iterate_batches, verify
-from raftlog.storage.log import Log
-from raftlog.storage.timestamps import offset_for_timestamp, offset_of_max_timestamp
+from raftlog.storage.log.log import Log
+from raftlog.storage.reads.timestamps import offset_for_timestamp, offset_of_max_timestamp
 from raftlog.testing.simulation.memory_files import MemoryFiles
 
 SEGMENT_BYTES = 1500

@@ -15,11 +15,11 @@ from raftlog.errors import (
     OutOfOrderSequenceNumber,
 )
 from raftlog.protocol.batches import decode_records
-from raftlog.storage.files import OsFiles
-from raftlog.storage.handles import OpenFiles, PartitionDirectory
-from raftlog.storage.loading import SEGMENTS_PER_SLICE
-from raftlog.storage.log import Log
-from raftlog.storage.segment import Segment
+from raftlog.storage.disk.files import OsFiles
+from raftlog.storage.disk.handles import OpenFiles, PartitionDirectory
+from raftlog.storage.log.loading import SEGMENTS_PER_SLICE
+from raftlog.storage.log.log import Log
+from raftlog.storage.segments.segment import Segment
 from raftlog.testing.simulation.memory_files import MemoryFiles
 
 EVER = 1 << 30

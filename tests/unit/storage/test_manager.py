@@ -19,11 +19,13 @@ from raftlog.environment import Environment, Network
 from raftlog.errors import KafkaStorageError, StorageError
 from raftlog.ids import TopicId, TopicPartition, format_uuid
 from raftlog.protocol.batches import iterate_batches
-from raftlog.storage import checkpoints, directory, file_systems
-from raftlog.storage.checkpoints import MetaProperties, parse_offsets
-from raftlog.storage.files import OsFiles
-from raftlog.storage.log import Log
+from raftlog.storage.directories import directory
+from raftlog.storage.disk import file_systems
+from raftlog.storage.disk.files import OsFiles
+from raftlog.storage.log.log import Log
 from raftlog.storage.manager import LogManager
+from raftlog.storage.side_files import checkpoints
+from raftlog.storage.side_files.checkpoints import MetaProperties, parse_offsets
 from raftlog.testing.simulation.memory_files import MemoryFiles
 from tests.waiting import until
 

@@ -12,7 +12,7 @@ from raftlog.errors import InvalidRecord
 from raftlog.protocol.batches import HEADER_BYTES, Record, build_batch, decode_records, encode_batch, parse_header, sole_batch
 from raftlog.protocol.compression import Compression
 from raftlog.slices import at_once
-from raftlog.storage.timestamps import offset_for_timestamp, offset_of_max_timestamp
+from raftlog.storage.reads.timestamps import offset_for_timestamp, offset_of_max_timestamp
 from raftlog.testing.simulation.memory_files import MemoryFiles
 
 MIB = 1024 * 1024

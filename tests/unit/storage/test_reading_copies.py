@@ -6,17 +6,17 @@ from uuid import UUID
 
 import pytest
 
-from raftlog.core.tiering import progress
-from raftlog.core.tiering.copies import HEAD, Head, Piece, Stamp, copy_key, unmerged_count
-from raftlog.core.tiering.envelope import NewerFormat, pack, seal
-from raftlog.core.tiering.objects import BLOCK_BYTES, LOG, MANIFEST, Indexes, encode_objects
-from raftlog.core.tiering.progress import Entry, Position, Progress, progress_key
-from raftlog.core.tiering.segments import RemoteName, RemoteSegment
+from raftlog.core.archive import progress
+from raftlog.core.archive.backups import HEAD, Head, Piece, Stamp, copy_key, unmerged_count
+from raftlog.core.archive.envelope import NewerFormat, pack, seal
+from raftlog.core.archive.objects import BLOCK_BYTES, LOG, MANIFEST, Indexes, encode_objects
+from raftlog.core.archive.progress import Entry, Position, Progress, progress_key
+from raftlog.core.archive.segments import RemoteName, RemoteSegment
 from raftlog.errors import ObjectDamaged
 from raftlog.protocol.batches import Record, encode_batch
 from raftlog.protocol.checksum import crc32c
 from raftlog.restore.sources import READ_BYTES, read_whole
-from raftlog.storage.archived_copies import list_copies, read_head, read_progress
+from raftlog.storage.archive.archived_backups import list_copies, read_head, read_progress
 from raftlog.testing.simulation import virtual_time
 from raftlog.testing.simulation.memory_store import MemoryStore
 

@@ -9,7 +9,7 @@ from raftlog.core.log.epochs import EpochCache
 from raftlog.protocol.batches import iterate_headers
 from raftlog.storage.damage.inspection import ExpectedSegment
 from raftlog.storage.damage.salvage import salvage
-from raftlog.storage.segment_reader import SegmentReader
+from raftlog.storage.segments.segment_reader import SegmentReader
 from raftlog.testing.simulation.memory_files import MemoryFiles
 
 RECORD_COUNTS = (17, 1, 290, 1, 3)

@@ -10,7 +10,9 @@ from storage_helpers import TOPIC_ID
 from test_manager import CLUSTER, NAME, fill, manager_in
 
 from raftlog.ids import NO_BROKER_EPOCH, TopicPartition
-from raftlog.storage.checkpoints import (
+from raftlog.storage.directories.segment_counts import first_offset_in, lacks_segments, mark_of
+from raftlog.storage.disk.files import OsFiles
+from raftlog.storage.side_files.checkpoints import (
     CLEAN_SHUTDOWN,
     CLEANED_OFFSETS,
     LOG_STARTS,
@@ -21,9 +23,7 @@ from raftlog.storage.checkpoints import (
     format_offsets,
     tag_of,
 )
-from raftlog.storage.files import OsFiles
-from raftlog.storage.inventory import INVENTORY
-from raftlog.storage.segment_counts import first_offset_in, lacks_segments, mark_of
+from raftlog.storage.side_files.inventory import INVENTORY
 
 
 def log_with(*bases, start=0, end=50):

@@ -13,10 +13,10 @@ pytestmark = pytest.mark.skipif(sys.platform == "win32", reason="Windows has no 
 # It runs in a process of its own, because pytest needs descriptors, too.
 PROGRAM = """
 import asyncio, contextlib, os, resource, sys
-from raftlog.storage.files import OsFiles
-from raftlog.storage.handles import OpenFiles, PartitionDirectory
-from raftlog.storage.segment import Segment
-from raftlog.storage.spare_descriptors import SPARE
+from raftlog.storage.disk.files import OsFiles
+from raftlog.storage.disk.handles import OpenFiles, PartitionDirectory
+from raftlog.storage.segments.segment import Segment
+from raftlog.storage.disk.spare_descriptors import SPARE
 
 def take_all():
     with contextlib.suppress(OSError):

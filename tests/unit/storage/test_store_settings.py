@@ -19,12 +19,12 @@ from unittest import mock
 
 import pytest
 
-from raftlog.broker.tiering.led import is_excluded
+from raftlog.broker.archive.partition_progress import is_excluded
 from raftlog.config.archive import ArchiveSettings
 from raftlog.config.archive_url import Bucket, absolute_url, parse_url
 from raftlog.config.loading import load
 from raftlog.errors import ConfigError, ObjectMissing, StoreError
-from raftlog.local.authority import Authority
+from raftlog.local.security.authority import Authority
 from raftlog.storage.stores.opening import open_url, store_settings
 from raftlog.storage.stores.s3_access import access_of
 from tests.waiting import WAIT_S
@@ -282,6 +282,6 @@ def test_too_many_partitions_for_the_remote_metadata_are_refused() -> None:
 
 def test_only_patterns_that_may_match_are_compiled() -> None:
     settings = load(overrides=NODE | {"archive.exclude.topics": ",".join([*(f"team{number}-*" for number in range(3000)), "[ab]?c", "*[!x]z"])})
-    with mock.patch("raftlog.broker.tiering.led.fnmatchcase", wraps=fnmatchcase) as matching:
+    with mock.patch("raftlog.broker.archive.partition_progress.fnmatchcase", wraps=fnmatchcase) as matching:
         assert [is_excluded(topic, settings) for topic in ("team2999-a", "bxc", "yz", "xz")] == [True, True, True, False]
     assert matching.call_count < 10

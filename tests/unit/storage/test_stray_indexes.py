@@ -9,10 +9,10 @@ from storage_helpers import TOPIC_ID, append, batch, config_of, run
 from test_manager import NAME, opened
 
 from raftlog.core.log.transactions import AbortedTransaction
-from raftlog.storage.files import OsFiles
-from raftlog.storage.log import Log
-from raftlog.storage.segment_files import ABORTED_INDEX_SUFFIX, CHECKSUMS_SUFFIX, DERIVED_SUFFIXES, LOG_SUFFIX, SUFFIXES, file_name
-from raftlog.storage.stray_indexes import lost_bases_of
+from raftlog.storage.disk.files import OsFiles
+from raftlog.storage.log.log import Log
+from raftlog.storage.segments.segment_files import ABORTED_INDEX_SUFFIX, CHECKSUMS_SUFFIX, DERIVED_SUFFIXES, LOG_SUFFIX, SUFFIXES, file_name
+from raftlog.storage.segments.stray_indexes import lost_bases_of
 
 
 def fill_segment(log: Log, *, is_aborted: bool) -> None:

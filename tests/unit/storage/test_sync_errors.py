@@ -14,9 +14,9 @@ import pytest
 from storage_helpers import T0, TOPIC_ID, append, batch, new_log, open_log, run
 
 from raftlog.errors import KafkaStorageError, StorageError
-from raftlog.storage import files as os_files
-from raftlog.storage.closing import close_together
-from raftlog.storage.log import Log
+from raftlog.storage.directories.closing import close_together
+from raftlog.storage.disk import files as os_files
+from raftlog.storage.log.log import Log
 from raftlog.testing.simulation.memory_files import MemoryFiles
 
 

@@ -14,10 +14,10 @@ from raftlog.errors import CorruptMessage, KafkaStorageError, RecordsDamaged, St
 from raftlog.protocol.batches import iterate_batches
 from raftlog.protocol.checksum import crc32c
 from raftlog.slices import at_once
-from raftlog.storage import extracts
-from raftlog.storage.extracts import Extract, RangeChanged, content_of, extract
-from raftlog.storage.handles import OpenFiles, PartitionDirectory
-from raftlog.storage.log import Log
+from raftlog.storage.disk.handles import OpenFiles, PartitionDirectory
+from raftlog.storage.log.log import Log
+from raftlog.storage.reads import upload_ranges
+from raftlog.storage.reads.upload_ranges import Extract, RangeChanged, content_of, extract
 from raftlog.testing.simulation.memory_files import MemoryFiles
 from raftlog.testing.simulation.virtual_time import run
 from tests.seeds import seeds
@@ -119,7 +119,7 @@ async def extract_of(log: Log, start: int, end: int) -> Extract:
 def test_an_extract_has_the_batches_epochs_producers_and_indexes_of_its_range(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     chance = random.Random(seed)
     for name in ("BLOCK_BYTES", "READ_BYTES", "SEND_BYTES", "INDEX_INTERVAL_BYTES"):
-        monkeypatch.setattr(extracts, name, chance.choice((100, 300, 700)))
+        monkeypatch.setattr(upload_ranges, name, chance.choice((100, 300, 700)))
 
     async def main() -> None:
         log = await filled(MemoryFiles())
@@ -127,7 +127,7 @@ def test_an_extract_has_the_batches_epochs_producers_and_indexes_of_its_range(se
         batches = [bytes(content) for _, content in iterate_batches(await read_whole(log))][start:end]
         segment, indexes, *_ = found = await extract_of(log, start, end)
         assert b"".join([block async for block in content_of(log, found, is_valid=lambda: True)]) == b"".join(batches)
-        content, block_bytes = b"".join(batches), extracts.BLOCK_BYTES
+        content, block_bytes = b"".join(batches), upload_ranges.BLOCK_BYTES
         assert found.blocks == tuple(crc32c(content[at : at + block_bytes]) for at in range(0, len(content), block_bytes))
         assert (segment.start_offset, segment.end_offset, segment.max_timestamp_ms) == (start, end, T0 + end - 1)
         for place, offset in enumerate(range(start, end)):
@@ -142,7 +142,7 @@ def test_an_extract_has_the_batches_epochs_producers_and_indexes_of_its_range(se
 @pytest.mark.parametrize("block_bytes", [100, 2**20])
 def test_damage_on_the_disk_is_noticed_in_either_pass(block_bytes: int, monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("BLOCK_BYTES", "SEND_BYTES"):
-        monkeypatch.setattr(extracts, name, block_bytes)
+        monkeypatch.setattr(upload_ranges, name, block_bytes)
 
     async def main() -> None:
         log = await filled(MemoryFiles())

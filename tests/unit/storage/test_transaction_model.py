@@ -16,10 +16,10 @@ from storage_helpers import T0, ManualClock, config_of, new_log, open_log, run
 
 from raftlog.protocol.batches import Record, decode_batch, encode_batch, iterate_batches, parse_header
 from raftlog.protocol.control_records import ControlType, control_type_of, encode_end_marker
-from raftlog.storage.appending import AppendOrigin
-from raftlog.storage.cleaning import LogCleaning, assess
-from raftlog.storage.log import Log
-from raftlog.storage.markers import end_marker
+from raftlog.storage.compaction.compaction_round import LogCleaning, assess
+from raftlog.storage.log.appending import AppendOrigin
+from raftlog.storage.log.log import Log
+from raftlog.storage.segments.markers import end_marker
 from raftlog.testing.simulation.memory_files import MemoryFiles
 
 PRODUCERS = st.integers(1, 2)

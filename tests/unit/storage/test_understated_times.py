@@ -9,9 +9,9 @@ import pytest
 from storage_helpers import T0, new_log, open_log, run
 
 from raftlog.protocol.batches import HEADER_BYTES, Compression, Record, build_batch, encode_batch, parse_header
-from raftlog.storage import timestamps
-from raftlog.storage.log import Log
-from raftlog.storage.timestamps import offset_for_timestamp, offset_of_max_timestamp
+from raftlog.storage.log.log import Log
+from raftlog.storage.reads import timestamps
+from raftlog.storage.reads.timestamps import offset_for_timestamp, offset_of_max_timestamp
 from raftlog.testing.simulation.memory_files import MemoryFiles
 from tests.seeds import seeds
 

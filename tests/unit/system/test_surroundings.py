@@ -25,14 +25,14 @@ from raftlog.datadir.stored import partitions_in
 from raftlog.doctor.directory import damages_in
 from raftlog.errors import ConfigError
 from raftlog.extras import missing_text
-from raftlog.local.unit import unit_of
+from raftlog.local.service.systemd_unit import unit_of
 from raftlog.registry.web import foreign_origin
 from raftlog.server.service import health, volumes
 from raftlog.server.service.asking import Waiting
 from raftlog.server.service.volumes import is_empty, wait_for_cluster_id
-from raftlog.storage import inventory
-from raftlog.storage.files import OsFiles, is_locked
-from raftlog.storage.handles import OpenFiles
+from raftlog.storage.disk.files import OsFiles, is_locked
+from raftlog.storage.disk.handles import OpenFiles
+from raftlog.storage.side_files import inventory
 from raftlog.system import descriptors, service_manager, wheels
 from raftlog.system.shells import PosixShell
 from tests.waiting import WAIT_S

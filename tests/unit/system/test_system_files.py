@@ -14,7 +14,7 @@ import pytest
 
 from raftlog.client.files import replace_file
 from raftlog.errors import WrongDirectory
-from raftlog.storage.files import OsFiles, is_locked
+from raftlog.storage.disk.files import OsFiles, is_locked
 from raftlog.system import files, locks
 from raftlog.system.windows_paths import absolute_path, literal_path
 

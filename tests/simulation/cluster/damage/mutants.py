@@ -13,16 +13,16 @@ from raftlog.broker.repair.epoch_starts import EpochStarts
 from raftlog.broker.repair.log_repair import LogRepair
 from raftlog.broker.repair.other_copies import OtherCopies
 from raftlog.broker.repair.scrubber import Scrubber
-from raftlog.broker.replication import lost_segments
+from raftlog.broker.replication.disks import lost_segments
 from raftlog.core.log import checkpoint_text
 from raftlog.storage.damage import inspection
 from raftlog.storage.damage.mending import Mender
 from raftlog.storage.damage.ranges import OFFSET_MAX, LogDamage
-from raftlog.storage.loading import Loader
-from raftlog.storage.log import Log
-from raftlog.storage.producer_snapshots import ProducerSnapshots
-from raftlog.storage.segment import Segment
-from raftlog.storage.segment_checksums import NO_CHECKSUMS
+from raftlog.storage.log.loading import Loader
+from raftlog.storage.log.log import Log
+from raftlog.storage.log.producer_snapshots import ProducerSnapshots
+from raftlog.storage.segments.segment import Segment
+from raftlog.storage.segments.segment_checksums import NO_CHECKSUMS
 from tests.simulation.cluster.damage import scenes
 from tests.simulation.cluster.planting import around, mutant
 

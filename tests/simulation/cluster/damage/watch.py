@@ -14,9 +14,9 @@ from raftlog.broker.repair.scrubber import Selection
 from raftlog.broker.replication.committed import CommittedLog
 from raftlog.ids import TopicPartition
 from raftlog.quorum.disk.sync_mark import MARK_FILE
-from raftlog.storage import segment_reader
-from raftlog.storage.log import Log
-from raftlog.storage.segment import Segment
+from raftlog.storage.log.log import Log
+from raftlog.storage.segments import segment_reader
+from raftlog.storage.segments.segment import Segment
 from tests.simulation.cluster.damage import harms, stored
 from tests.simulation.cluster.damage.wounds import LOG_STARTS, Wound, Wounds
 from tests.simulation.cluster.fragile import FragileCluster

@@ -11,12 +11,12 @@ from typing import Any, Final, NamedTuple
 from raftlog.errors import ErrorCode
 from raftlog.network.peers import PeerUnreachable
 from raftlog.protocol.messages import ApiKey, Fields
+from tests.simulation.cluster.archive.plans import configs_of
 from tests.simulation.cluster.clients import REQUEST_MS_MAX, Gone
 from tests.simulation.cluster.operating.losses import Place
 from tests.simulation.cluster.operating.machines import MOUNTS, Machines, node_of
 from tests.simulation.cluster.operating.plans import OperatorPlan
 from tests.simulation.cluster.operating.traffic import Visitor
-from tests.simulation.cluster.tiering.plans import configs_of
 
 ORDERS: Final = "orders"  # Three replicas.
 PAIRS: Final = "pairs"  # Two replicas.

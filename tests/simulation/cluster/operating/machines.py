@@ -21,8 +21,8 @@ from raftlog.core.metadata.image import MetadataImage, Partition
 from raftlog.environment import Environment
 from raftlog.errors import StorageError
 from raftlog.server.node import Node
-from raftlog.storage import inventory
-from raftlog.storage.checkpoints import META_PROPERTIES, MetaProperties
+from raftlog.storage.side_files import inventory
+from raftlog.storage.side_files.checkpoints import META_PROPERTIES, MetaProperties
 from raftlog.testing.simulation.cluster import CLUSTER_ID, rack_of
 from raftlog.testing.simulation.virtual_time import VirtualClock
 from tests.simulation.cluster.disks import CaselessMounts, Disk, Mounts

@@ -11,16 +11,16 @@ from typing import Any
 from unittest import mock
 
 from raftlog.broker.cluster.lifecycle import BrokerLifecycle
-from raftlog.broker.replication import set_aside
-from raftlog.broker.replication.hosted import HostedPartitions
-from raftlog.broker.replication.missing_logs import MissingLogs
+from raftlog.broker.replication.disks.missing_logs import MissingLogs
+from raftlog.broker.replication.partitions.hosted import HostedPartitions
+from raftlog.broker.replication.set_aside import set_aside
 from raftlog.core.controller import topics
 from raftlog.core.controller.recovery import Candidates
 from raftlog.core.metadata import replay
 from raftlog.core.metadata.history import Elections
 from raftlog.ids import NO_BROKER_EPOCH, NO_NODE
-from raftlog.storage import inventory
-from raftlog.storage.directory import LogDirectory
+from raftlog.storage.directories.directory import LogDirectory
+from raftlog.storage.side_files import inventory
 from tests.simulation.cluster.operating.plans import only
 from tests.simulation.cluster.planting import around, mutant
 

@@ -18,6 +18,7 @@ from raftlog.core.metadata.replay import apply_in_slices
 from raftlog.ids import DIRECTORY_LOST, DIRECTORY_UNASSIGNED, REMOTE_METADATA_TOPIC
 from raftlog.testing.simulation import virtual_time
 from tests.simulation.cluster import hangs, logged
+from tests.simulation.cluster.archive import plans as tiering
 from tests.simulation.cluster.checkers import same_images
 from tests.simulation.cluster.operating.commands import ORDERS, PAIRS, UNCLEAN, Commands
 from tests.simulation.cluster.operating.events import Operator, until
@@ -28,7 +29,6 @@ from tests.simulation.cluster.operating.segments import Stored
 from tests.simulation.cluster.operating.traffic import Reader, Writer
 from tests.simulation.cluster.plans import DURABLE, FAULTS_UNTIL_S
 from tests.simulation.cluster.simulate import RECOVERY_S_MAX, Outcome
-from tests.simulation.cluster.tiering import plans as tiering
 
 BY_ITSELF_S_MAX: Final = 30.0  # The cluster gets this long to elect leaders without consent, and a replaced process to stop.
 CONSENT_EVERY_S: Final = 5.0

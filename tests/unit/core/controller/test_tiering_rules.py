@@ -9,7 +9,7 @@ from types import SimpleNamespace as Fields
 import pytest
 
 from raftlog.config.loading import load
-from raftlog.core.controller import tiering
+from raftlog.core.controller import archive
 from raftlog.core.controller.brokers import decide_register
 from raftlog.core.controller.configs import decide_alter_configs, decide_incremental_alter_configs
 from raftlog.core.controller.topics import decide_create_topics, decide_delete_topics
@@ -25,7 +25,7 @@ NODE = {"node.id": "1", "controller.quorum.voters": "1@h:1", "listeners": "PLAIN
 SETTINGS = load(overrides={**NODE, "archive.exclude.topics": "tmp-*"})
 DELETING = {"remote.log.delete.on.disable": "true"}
 TIERED = {"remote.storage.enable": "true"}
-BY_DEFAULT = {"remote.storage.enable": tiering.BY_DEFAULT}
+BY_DEFAULT = {"remote.storage.enable": archive.BY_DEFAULT}
 BOTH = (ARCHIVE_FEATURE, TIERS_NEW_TOPICS_FEATURE)
 
 
@@ -58,7 +58,7 @@ def alter(image, name, configs):
 @pytest.mark.parametrize(
     ("name", "configs", "expected"),
     [
-        ("orders", {}, tiering.BY_DEFAULT),
+        ("orders", {}, archive.BY_DEFAULT),
         ("orders", {"remote.storage.enable": "false"}, "false"),
         ("prices", {"cleanup.policy": "compact"}, None),
         ("tmp-1", {}, None),
@@ -122,18 +122,18 @@ def test_removing_the_config_returns_to_a_default_that_was_ever_on(features, sto
 
 def test_a_broker_without_the_archive_is_refused_once_a_topic_is_tiered() -> None:
     raftlog, kafka = {"metadata.version": (19, 33)}, {"metadata.version": (7, 33)}
-    tiering.check_broker(cluster(BOTH), 2, raftlog)
+    archive.check_broker(cluster(BOTH), 2, raftlog)
     image, _ = create(cluster(BOTH), "orders", {})
-    tiering.check_broker(image, 2, kafka)
-    tiering.check_broker(image, 2, {**raftlog, ARCHIVE_FEATURE: (0, 1)})
+    archive.check_broker(image, 2, kafka)
+    archive.check_broker(image, 2, {**raftlog, ARCHIVE_FEATURE: (0, 1)})
     with pytest.raises(InvalidRegistration, match="orders is tiered"):
-        tiering.check_broker(image, 2, raftlog)
+        archive.check_broker(image, 2, raftlog)
 
 
 def test_the_topic_of_remote_segments_keeps_its_records() -> None:
     assert "must keep all its records" in create(cluster(BOTH), REMOTE_METADATA_TOPIC, {})[1]
-    image, _ = create(cluster(BOTH), REMOTE_METADATA_TOPIC, tiering.METADATA_CONFIGS)
-    for name, value in tiering.METADATA_CONFIGS.items():
+    image, _ = create(cluster(BOTH), REMOTE_METADATA_TOPIC, archive.METADATA_CONFIGS)
+    for name, value in archive.METADATA_CONFIGS.items():
         assert f"needs {name}={value}." in alter(image, REMOTE_METADATA_TOPIC, {name: None})
     assert "must keep all its records" in alter(image, REMOTE_METADATA_TOPIC, {"retention.bytes": "1"})
     decision = at_once(decide_delete_topics(image, Fields(topic_names=[REMOTE_METADATA_TOPIC], topics=None), settings=SETTINGS))
@@ -149,4 +149,4 @@ def test_the_topic_that_kafka_has_made_is_protected_when_a_broker_with_the_archi
     identity = {"cluster_id": "shop", "broker_id": 2, "incarnation_id": uuid.UUID(int=2), "log_dirs": [uuid.UUID(int=2000)]}
     request = Fields(**identity, features=features, listeners=[], rack=None, is_migrating_zk_broker=False, previous_broker_epoch=-1)
     decision = at_once(decide_register(image, request, settings=SETTINGS, cluster_id="shop", next_offset=1000, session_alive=False))
-    assert dict(applied(image, decision.records).topic_configs(REMOTE_METADATA_TOPIC)) == (tiering.METADATA_CONFIGS if has_archive else own)
+    assert dict(applied(image, decision.records).topic_configs(REMOTE_METADATA_TOPIC)) == (archive.METADATA_CONFIGS if has_archive else own)

@@ -8,7 +8,7 @@ from collections.abc import Callable
 import pytest
 
 from raftlog.ids import NO_UUID, TopicId, TopicPartition
-from raftlog.storage import checkpoints
+from raftlog.storage.side_files import checkpoints
 
 TOPIC_ID = TopicId(int=0x1234_5678_9ABC)
 OFFSETS = {TopicPartition("t", 0): 14, TopicPartition("t", 1): 7}

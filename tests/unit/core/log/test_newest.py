@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from raftlog.core.log import repeats
-from raftlog.core.log.newest import RECORDS_PER_STEP, KeyedRecord, NewestRecords
+from raftlog.core.log.replay import same_key_batches
+from raftlog.core.log.replay.latest_per_key import RECORDS_PER_STEP, KeyedRecord, NewestRecords
 from raftlog.errors import CorruptMessage
 from raftlog.protocol.batches import NO_PRODUCER_ID, Compression, Record, decode_records, encode_batch
 from raftlog.protocol.control_records import ControlType, control_record_key
@@ -69,7 +69,7 @@ def test_the_survivors_are_the_last_committed_record_of_each_key(seed: int) -> N
 def test_batches_that_repeat_keys_leave_the_same_records_in_the_same_order(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Keys and values have the same few sizes and bytes, so that batches of one length have their keys in different places."""
     chance = random.Random(seed)
-    monkeypatch.setattr(repeats, "LEARNED_BYTES_MAX", chance.choice((500, 2**20)))
+    monkeypatch.setattr(same_key_batches, "LEARNED_BYTES_MAX", chance.choice((500, 2**20)))
     words = [b"a", b"b", b"aa", b"ab", b"\x02a"]
     kinds = [[(chance.choice(words), chance.randrange(3)) for _ in range(chance.randrange(1, 4))] for _ in range(25)]
     newest, offset = NewestRecords(), 0

@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftlog.core.log.newcomers import PRODUCERS_MAX, REQUESTS_IN_FLIGHT_MAX, Newcomers
 from raftlog.core.log.producers import PRODUCERS_PER_SLICE, EndMarker, ProducerStates
+from raftlog.core.log.unknown_producers import PRODUCERS_MAX, REQUESTS_IN_FLIGHT_MAX, Newcomers
 from raftlog.errors import InvalidProducerEpoch, NotEnoughReplicas, OutOfOrderSequenceNumber
 from raftlog.protocol.batches import BatchHeader, Record, encode_batch, parse_header
 from raftlog.protocol.checksum import portable_extend

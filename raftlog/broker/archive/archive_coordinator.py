@@ -1,0 +1,256 @@
+"""The keeper writes the cluster's metadata to the archive, so that a restore can begin with it. It is the leader of `__remote_log_metadata-0`.
+
+A state is written within seconds after a change that a restore should have. Elections and moves wait for most of `archive.interval.ms`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Final
+
+from raftlog.background import BackgroundTasks
+from raftlog.broker.archive.archive import Archive
+from raftlog.broker.archive.claim import Refused, keeper_of
+from raftlog.broker.archive.deleted_topics import DeletedTopics
+from raftlog.broker.archive.removals import Removals
+from raftlog.broker.archive.renewals import QUIET_FAILURES, Renewals
+from raftlog.broker.archive.uploads import DUE_SHARE
+from raftlog.broker.cluster.controller_channel import ControllerRequests
+from raftlog.broker.cluster.metadata import MetadataFollower
+from raftlog.core.archive.envelope import NewerFormat
+from raftlog.core.archive.moments import has_moments
+from raftlog.core.archive.owners import ALL_BROKERS, Link
+from raftlog.core.archive.state import Head, Stamp, State, carried_settings, encode_state, is_archived, state_key, state_stamp
+from raftlog.core.metadata.entities import EMPTY
+from raftlog.core.metadata.image import MetadataDelta, MetadataImage
+from raftlog.errors import ObjectDamaged, StorageError, StoreError
+from raftlog.ids import NO_NODE, Offset
+from raftlog.slices import in_slices
+from raftlog.storage.archive.archived_cluster import read_state, state_keys
+
+WRITING: Final = "writing the cluster's metadata to the archive"
+STATES_KEPT: Final = 5
+PAUSE_MS_MAX: Final = 1000  # Between two looks at the metadata. At most a tenth of `archive.interval.ms` is used.
+LOOK_MS: Final = 100  # Between two looks for the keeper's state, at the stop of another broker.
+REST_FACTOR: Final = 10  # The pause after a state is so many times as long as its encoding took, up to a fifth of the interval.
+
+logger = logging.getLogger("raftlog.broker.tiering.keeper")  # Operators set its level by this name.
+
+
+class Keeper:
+    """Each broker has one, which works only while `is_active`."""
+
+    def __init__(self, archive: Archive, removals: Removals, metadata: MetadataFollower, controller: ControllerRequests) -> None:
+        self._archive = archive
+        self._metadata = metadata
+        self._renewals = Renewals(archive, removals, metadata, controller)
+        self._deleted = DeletedTopics(archive, removals, metadata, lambda: self._written if self.is_active else None)
+        self._seen = metadata.image
+        self._written: State | None = None  # The last state that this keeper wrote since it was elected.
+        self._last_stamp: Stamp | None = None  # The stamp of the last state that this broker wrote. An election does not reset it.
+        self._is_answerable = False  # True if no other broker is known to write the last changes.
+        self._found_offset: int | None = None  # The offset of the store's newest state, if this broker has looked at its stop.
+        self._compared_ms = 0  # When that was last known to be the newest one in the store.
+        self._changed_offset = self._urgent_offset = 0  # The images with the last change, and with the last one that can't wait.
+        self._changed_ms: int | None = None  # Since when changes have been waiting.
+        self._writing = asyncio.Lock()
+
+    @property
+    def is_active(self) -> bool:
+        return self._archive.claim.is_keeper and not self._archive.settings.archive_read_only
+
+    @property
+    def state_written_ms(self) -> int | None:
+        """The wall time of the newest state, if this broker has written it."""
+        return None if self._written is None else self._written.head.written_ms
+
+    @property
+    def urgent_offset(self) -> Offset:
+        """The offset of the last change of the metadata that a moment should have."""
+        return max(self._urgent_offset, self._deleted.noted_offset)
+
+    @property
+    def has_state(self) -> bool:
+        """True if this broker has written a state since its election and the last `archive.claim`."""
+        claim = self._archive.claim
+        return self._written is not None and self._written.head.stamp.generation == claim.generation and claim.is_current
+
+    @property
+    def has_urgent_changes(self) -> bool:
+        """After `leave`: True if the archive may lack changes that a restore should have, also if this broker is no longer the keeper."""
+        claim, stamp = self._archive.claim, self._last_stamp
+        is_written = stamp is not None and stamp.generation == claim.generation and claim.is_current and stamp.offset >= self._urgent_offset
+        is_missed = self._found_offset is not None and self._found_offset < self._urgent_offset
+        return (self._is_answerable or is_missed) and not is_written
+
+    def behind_ms(self) -> int:
+        """Return for how long changes of the metadata have been waiting for the archive. A new keeper counts from its election."""
+        return 0 if self._changed_ms is None or not self.is_active else self._archive.clock.monotonic_ms() - self._changed_ms
+
+    def start(self, background: BackgroundTasks) -> None:
+        if not self._archive.settings.archive_read_only:
+            self._seen = self._metadata.image
+            self._metadata.subscribe(self._apply_metadata)
+            lasting = self._archive.unexpected.lasting
+            background.spawn(lasting(self._renewals.run, "renewing the claim of the archive"))
+            background.spawn(lasting(self._run, WRITING))
+            background.spawn(lasting(self._deleted.run, "looking after deleted topics in the archive"))
+            background.spawn(lasting(self._share_snapshots, "copying the snapshot of the remote segments to the archive"))
+
+    def leave(self) -> None:
+        """Note that a clean stop begins. The next keeper may be stopping, too, so this one answers for all changes until it has closed."""
+        self._is_answerable |= keeper_of(self._seen) == self._archive.settings.node_id
+
+    async def finish(self) -> None:
+        """After `leave`, try to write the changes that can't wait."""
+        async with self._writing:
+            if self.is_active and self.has_urgent_changes:
+                with suppress(StoreError):
+                    await self._write()
+
+    async def write_changes(self) -> None:
+        """Write a state now, if one is due. Raises StoreError."""
+        async with self._writing:
+            if self._is_due():
+                await self._write()
+
+    def head_of(self, image: MetadataImage, link: Link) -> Head:
+        """Return the head of a state that is written now."""
+        return Head(
+            cluster_id=link.cluster_id,
+            stamp=Stamp(link.generation, link.number, image.offset),
+            written_ms=self._archive.clock.wall_ms(),
+            settings=carried_settings(self._archive.settings),
+            has_moments=has_moments(image),
+        )
+
+    async def await_other(self) -> None:
+        """After `leave`, wait until the keeper has written the changes that this broker knows. It may be cut off, and not know them."""
+        with suppress(StoreError):
+            while not self._is_answerable and (self._found_offset or 0) < self._urgent_offset:
+                if self._found_offset is not None:
+                    await asyncio.sleep(LOOK_MS / 1000)
+                self._found_offset = self._found_offset or 0  # A store that does not answer proves nothing.
+                stamps = map(state_stamp, await state_keys(self._archive.store))
+                self._found_offset = next((stamp.offset for stamp in stamps if stamp is not None), 0)
+                await self.finish()  # This broker may have been elected meanwhile.
+
+    async def _share_snapshots(self) -> None:
+        archive, failure_count = self._archive, 0
+        while True:
+            try:
+                if self.is_active:
+                    await archive.topic.snapshots.share()
+                failure_count = 0
+            except (StoreError, StorageError):  # No restore needs it, and other work reports a failed store or disk.
+                failure_count += 1
+            await archive.rest(failure_count)
+
+    def _apply_metadata(self, image: MetadataImage, delta: MetadataDelta) -> None:
+        before, self._seen = self._seen, image
+        is_urgent = _is_urgent(before, image, delta)
+        if is_urgent:
+            self._urgent_offset = image.offset
+        if keeper_of(image) in (self._archive.settings.node_id, NO_NODE):
+            self._is_answerable |= is_urgent
+        elif not self._archive.is_leaving:
+            self._is_answerable = False
+        if is_urgent or delta.changed_topics or delta.changed_brokers:
+            self._changed_offset = image.offset
+            if self._changed_ms is None and self.is_active:
+                self._changed_ms = self._archive.clock.monotonic_ms()
+        if self.is_active:
+            self._deleted.remember(before, delta.deleted_topics)
+
+    async def _run(self) -> None:
+        archive, failure_count = self._archive, 0
+        while True:
+            rest_ms = 0
+            try:
+                if not self.is_active:
+                    self._written = self._changed_ms = None
+                elif self._is_due() or archive.clock.monotonic_ms() - self._compared_ms >= archive.settings.archive_interval_ms:
+                    async with self._writing:
+                        rest_ms = await self._write()
+                failure_count = 0
+                archive.succeeded(WRITING)
+            except Refused:
+                pass  # The renewals report it.
+            except StoreError as error:
+                failure_count += 1
+                if failure_count > QUIET_FAILURES:
+                    archive.failed(WRITING, error)
+            interval_ms = archive.settings.archive_interval_ms
+            await asyncio.sleep(max(min(PAUSE_MS_MAX, interval_ms / 10), min(rest_ms, interval_ms / 5)) / 1000)
+
+    def _is_due(self) -> bool:
+        archive, written = self._archive, self._written
+        if written is None or written.head.stamp.generation != archive.claim.generation or self._urgent_offset > written.image.offset:
+            if self._changed_ms is None:
+                self._changed_ms = archive.clock.monotonic_ms()
+            return True
+        if self.behind_ms() and archive.is_ordered(archive.clock.wall_ms() - self.behind_ms()):
+            return True
+        return self.behind_ms() >= archive.settings.archive_interval_ms * DUE_SHARE
+
+    async def _write(self) -> int:
+        """Write a state, unless the store's newest one is good enough. Return how long to rest. Raises StoreError."""
+        archive, clock = self._archive, self._archive.clock
+        link = await archive.claim.confirm()
+        keys = await state_keys(archive.store)
+        own = self._written if self._written is not None and keys[:1] == [state_key(self._written.head.stamp)] else None
+        if own is not None and not self._is_due():
+            self._compared_ms = clock.monotonic_ms()
+            return 0
+        image, taken_ms = self._metadata.image, clock.monotonic_ms()
+        head = self.head_of(image, link)
+        key = state_key(head.stamp)
+        if keys and keys[0] > key:
+            raise StoreError(f"another broker has written the newer state {keys[0]}")
+        await self._deleted.note_missing(await self._read_missing(image, keys) if own is None else own.image, State(head, image))
+        start_ms = clock.monotonic_ms()
+        content = await in_slices(encode_state(head, image))
+        rest_ms = (clock.monotonic_ms() - start_ms) * REST_FACTOR
+        await archive.claim.confirm()
+        await archive.put_checked(key, content)
+        self._written, self._last_stamp, self._compared_ms = State(head, image), head.stamp, clock.monotonic_ms()
+        self._changed_ms = taken_ms if self._changed_offset > image.offset else None
+        if old := [each for each in keys if each != key][STATES_KEPT - 1 :]:
+            await archive.store.delete(old)
+        return rest_ms
+
+    async def _read_missing(self, image: MetadataImage, keys: list[str]) -> MetadataImage:
+        """Return the topics of the store's newest state that `image` lacks."""
+        try:
+            if keys:
+                return (await read_state(self._archive.store, notice=logger.warning, only=lambda topic_id: topic_id not in image.topic_names)).image
+        except (ObjectDamaged, NewerFormat) as error:  # Waiting for it would leave the archive without a usable state for ever.
+            logger.warning("topics that were deleted lately may not be restorable: %s", error)
+        return MetadataImage()
+
+
+def _is_urgent(before: MetadataImage, image: MetadataImage, delta: MetadataDelta) -> bool:
+    """Return True if there are other topics, partitions, configs, ACLs, users, quotas, tokens, features or producer ids."""
+    return bool(
+        image.topic_names is not before.topic_names
+        or (image.loads is not before.loads and _partition_count(image) != _partition_count(before))
+        or any(resource != ALL_BROKERS or _common_configs(image) != _common_configs(before) for resource in delta.changed_configs)
+        or delta.changed_acls
+        or delta.changed_quotas
+        or delta.changed_features
+        or image.scram is not before.scram
+        or image.tokens is not before.tokens
+        or image.producer_ids != before.producer_ids
+        or (delta.changed_brokers and has_moments(image) != has_moments(before))
+    )
+
+
+def _partition_count(image: MetadataImage) -> int:
+    return sum(load.preferred for load in image.loads.values())
+
+
+def _common_configs(image: MetadataImage) -> Mapping[str, str]:
+    return {name: value for name, value in image.configs.get(ALL_BROKERS, EMPTY).items() if is_archived(name)}

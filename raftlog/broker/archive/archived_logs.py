@@ -1,0 +1,404 @@
+"""Serves the records of this broker's partitions that are in the archive: fetches, searches by time, and the start of new followers."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import OrderedDict
+from collections.abc import Awaitable, Callable, Generator
+from typing import Final, NamedTuple
+
+from raftlog.broker.archive.archive import Archive
+from raftlog.broker.archive.replica_state import Tier, remote_name
+from raftlog.broker.archive.segment_objects import READING, RemoteFiles, Source
+from raftlog.broker.replication.partitions.archive_interface import READ_BYTES_MAX, RemoteEnd, RemoteRecords
+from raftlog.broker.replication.partitions.partition import Partition
+from raftlog.core.archive.backups import Head, copy_key
+from raftlog.core.archive.objects import BLOCK_BYTES, INDEXES, LOG, MANIFEST, Manifest
+from raftlog.core.archive.retention import PARTS_PER_SLICE, start_after_deletions
+from raftlog.core.archive.segments import Part
+from raftlog.core.log.epochs import EpochCache
+from raftlog.environment import Buffer
+from raftlog.errors import ApiError, CorruptMessage, ObjectDamaged, ObjectMissing, OffsetOutOfRange, RequestTimedOut, StoreError
+from raftlog.ids import REMOTE_METADATA_TOPIC, LeaderEpoch, Offset, ProducerId
+from raftlog.protocol.batches import HEADER_BYTES, BatchHeader, iterate_batches, iterate_headers, parse_header, size_at, verify
+from raftlog.protocol.control_records import encode_skip
+from raftlog.slices import in_slices
+from raftlog.storage.archive.archived_backups import list_copy, read_head
+from raftlog.storage.reads import timestamps
+from raftlog.storage.reads.consumer_reads import reaches, without_empty_batches
+from raftlog.storage.reads.timestamps import TimestampOffset
+from raftlog.storage.stores.limits import MANIFEST_BYTES_MAX, get_limited
+
+SEARCH_BYTES: Final = 64 * 1024
+BATCHES_PER_SLICE: Final = 100  # A tenth of a millisecond. Each of 32 reads may have a slice in one turn of the event loop.
+ABORTED_PER_SLICE: Final = 1000
+AHEAD_BLOCKS_MAX: Final = 24  # With 50 ms for each request, they allow more than 400 MiB/s.
+CURSORS_MAX: Final = 1024
+LARGEST_TIMES_MAX: Final = 65_536  # Of segments that do not tell theirs. 300 bytes each.
+READER_MS: Final = 2000  # A consumer shares the memory for reading ahead until it has not fetched for this time.
+
+
+class _Cursor(NamedTuple):
+    """Where a consumer will continue in a segment, when it has last read, and how many blocks are loaded ahead of it."""
+
+    position: int
+    read_ms: int
+    ahead_blocks: int
+
+
+class _Batches(NamedTuple):
+    size_bytes: int
+    end_offset: Offset
+    has_transactions: bool
+    has_empty_batches: bool
+
+
+class ArchivedLogs:
+    """See `RemoteLogs`."""
+
+    def __init__(self, archive: Archive, files: RemoteFiles, tier_of: Callable[[Partition], Tier]) -> None:
+        self._archive = archive
+        self._files = files
+        self._tier_of = tier_of
+        self._cursors: OrderedDict[tuple[str, Offset], _Cursor] = OrderedDict()  # The one that was used last comes last.
+        self._largest_ms: OrderedDict[tuple[bytes, Offset, Offset], int] = OrderedDict()  # By segment id and range.
+
+    @property
+    def fetch_wait_ms(self) -> int:
+        return self._archive.settings.remote_fetch_max_wait_ms
+
+    @property
+    def results_bytes_max(self) -> int:
+        return self._files.cache.size_bytes_max // 2
+
+    # --- Finding segments ---
+
+    def _known_part(self, partition: Partition, offset: Offset) -> Part | None:
+        log = partition.log
+        return self._archive.topic.catalog.of(remote_name(partition)).part_at(offset, log.epochs, end_offset=log.log_end_offset)
+
+    async def _part(self, partition: Partition, offset: Offset) -> Part:
+        """Return the segment with an offset that is not local. Raises OffsetOutOfRange if it was deleted."""
+        if (part := self._known_part(partition, offset)) is not None:
+            return part
+        remote, log = (await self._archive.topic.sync()).of(remote_name(partition)), partition.log
+        partition.advance_start(start_after_deletions(remote, log.epochs, start_offset=log.earliest_offset, local_start_offset=log.log_start_offset))
+        if offset < log.earliest_offset:
+            raise OffsetOutOfRange(f"offset {offset} of {partition.name} was deleted")
+        if (part := self._known_part(partition, offset)) is not None:
+            return part
+        problem = f"offset {offset} is not on this broker, and {REMOTE_METADATA_TOPIC} names no segment with it"
+        self._archive.failed(f"reading {partition.name} at offset {offset}", StoreError(problem))
+        raise StoreError(problem)
+
+    async def copied_end(self, partition: Partition) -> Offset | None:
+        tier = self._tier_of(partition)
+        await tier.update(await self._archive.topic.sync())
+        return tier.copied_end if tier.copied_end > partition.log.earliest_offset else None
+
+    async def end_after(self, partition: Partition, offset: Offset, *, is_in_leader: Callable[[LeaderEpoch, Offset], Awaitable[bool]]) -> RemoteEnd:
+        name, problem = remote_name(partition), f"no segment in the archive reaches offset {offset} of the leader's log"
+        remote = (await self._archive.topic.sync()).of(name)
+        for segment in sorted(remote.reaching(offset), key=lambda segment: (remote.is_marked(segment), segment.end_offset)):
+            if await is_in_leader(segment.epoch_at(segment.end_offset), segment.end_offset):
+                source = Source.of(name, segment)
+                try:
+                    indexes = await self._files.indexes(source)
+                    await self._files.producers(source, indexes)  # Only to check them.
+                    with self._files.checking(source, INDEXES):
+                        return RemoteEnd(segment.end_offset, EpochCache.from_text(bytes(indexes.epochs).decode()).entries(), indexes.producers)
+                except (ObjectDamaged, ObjectMissing) as damage:  # The next segment may do.
+                    problem = str(damage)
+        raise StoreError(problem)
+
+    # --- Copies, for a repair ---
+
+    async def copy_head(self, partition: Partition) -> Head | None:
+        store, name = self._archive.store, remote_name(partition)
+        head = await read_head(store, name, await list_copy(store, name), notice=lambda _: None)
+        if head is None or head.stamp.generation != self._archive.claim.generation_min:
+            return None  # Another owner's copy may have other records with the same leader epochs.
+        return head
+
+    async def read_copy(self, partition: Partition, head: Head, offset: Offset, *, size_bytes_max: int) -> Buffer:
+        piece = next((each for each in head.pieces if each.start_offset <= offset < each.end_offset), None)
+        if piece is None:
+            return b""
+        name = remote_name(partition)
+        key = copy_key(name, piece.stamp)
+        try:
+            _, segment = Manifest.parse(await get_limited(self._archive.store, key + MANIFEST, MANIFEST_BYTES_MAX)).described()
+        except ValueError as error:
+            raise ObjectDamaged(f"{key}{MANIFEST} can't be used: {error}") from None
+        source = Source(key, name, segment)
+        position = await self._first_with_record(partition, source, offset)
+        if position >= segment.size_bytes:
+            return b""
+        first = await self._header_at(source, position)
+        content = await self._files.read(source, position, max(size_bytes_max, first.size_bytes))
+        whole_bytes = sum(header.size_bytes for _, header in iterate_headers(content))
+        return memoryview(content)[:whole_bytes]
+
+    # --- Fetches ---
+
+    async def read(
+        self, partition: Partition, offset: Offset, *, size_bytes_max: int, batch_bytes_max: int, end_offset: Offset, is_committed: bool
+    ) -> RemoteRecords:
+        try:
+            return await self._read(
+                partition, offset, size_bytes_max=size_bytes_max, batch_bytes_max=batch_bytes_max, end_offset=end_offset, is_committed=is_committed
+            )
+        except (ApiError, StoreError):
+            raise
+        except Exception as error:
+            raise StoreError(self._archive.unexpected.note(READING, error)) from None
+
+    async def _read(
+        self, partition: Partition, offset: Offset, *, size_bytes_max: int, batch_bytes_max: int, end_offset: Offset, is_committed: bool
+    ) -> RemoteRecords:
+        if offset >= end_offset:
+            return RemoteRecords(b"")
+        part = await self._part(partition, offset)
+        self._archive.succeeded(f"reading {partition.name} at offset {offset}")
+        source, end_offset = Source.of(remote_name(partition), part.segment), min(end_offset, part.end_offset)
+        with self._files.checking(source, LOG):
+            position = await self._first_with_record(partition, source, offset)
+            head = await self._files.read(source, position, HEADER_BYTES) if position < source.segment.size_bytes else b""
+            if not len(head) or parse_header(head).base_offset >= end_offset:  # The topic was once compacted.
+                return RemoteRecords(encode_skip(end_offset - 1, epoch=partition.log.epochs.epoch_at(end_offset - 1)))
+            if size_at(head) > batch_bytes_max:
+                return RemoteRecords(b"", needed_bytes=size_at(head))
+            content = await self._files.read(source, position, max(min(size_bytes_max, READ_BYTES_MAX), size_at(head)))
+            is_checked = (await self._files.manifest(source)).checksums is not None
+            found = await in_slices(_whole_batches(content, end_offset=end_offset, segment_end=source.segment.end_offset, is_checked=is_checked))
+        aborted = await self._aborted(partition, part, found.end_offset) if is_committed and found.has_transactions else ()
+        if not found.size_bytes:
+            return RemoteRecords(b"")
+        position += found.size_bytes
+        self._move_on(partition, source, offset, found.end_offset, position)
+        is_next_cached = position < source.segment.size_bytes and max(size_bytes_max, found.size_bytes) < -position % BLOCK_BYTES
+        batches: Buffer = memoryview(content)[: found.size_bytes]
+        if found.has_empty_batches:
+            batches = await in_slices(without_empty_batches(batches))
+        return RemoteRecords(batches, aborted, is_next_cached=is_next_cached)
+
+    async def _first_with_record(self, partition: Partition, source: Source, offset: Offset) -> int:
+        """Return the position of the first batch that has a record at or after `offset`, or the size of the segment."""
+        position = await self._start_for(source, offset)
+        while position < source.segment.size_bytes:
+            header = await self._header_at(source, position)  # A large batch is not read for this.
+            if (
+                header.record_count
+                and header.last_offset >= offset
+                and (header.base_offset >= offset or header.record_count > header.last_offset_delta)
+            ):
+                return position
+            if header.last_offset < offset and header.size_bytes > SEARCH_BYTES and (await self._files.manifest(source)).checksums is not None:
+                position += header.size_bytes
+                continue
+            for header, batch in iterate_batches(await self._batches_at(source, position)):
+                if (
+                    header.last_offset >= offset
+                    and header.record_count
+                    and (header.base_offset >= offset or await reaches(partition.log, offset, header, batch))
+                ):
+                    return position
+                position += verify(batch).size_bytes
+            await asyncio.sleep(0)
+        return position
+
+    async def _start_for(self, source: Source, offset: Offset) -> int:
+        """Return the position of a batch from which to search for `offset`."""
+        cursor = self._cursors.get((source.key, offset))
+        if cursor is not None or offset <= source.segment.start_offset:
+            return 0 if cursor is None else cursor.position
+        position = (await self._files.indexes(source)).position_for(offset - source.segment.start_offset)
+        if not 0 < position < source.segment.size_bytes:
+            return 0
+        try:
+            if (await self._files.manifest(source)).checksums is None:  # The index of a segment from Kafka may be damaged.
+                verify(await self._batches_at(source, position))
+            return position if (await self._header_at(source, position)).base_offset <= offset else 0
+        except CorruptMessage:
+            return 0
+
+    async def _header_at(self, source: Source, position: int) -> BatchHeader:
+        header = parse_header(await self._files.read(source, position, HEADER_BYTES))
+        if not HEADER_BYTES <= header.size_bytes <= source.segment.size_bytes - position:
+            raise CorruptMessage(f"the batch at byte {position} does not fit")
+        return header
+
+    async def _batches_at(self, source: Source, position: int) -> Buffer:
+        """Return at least one whole batch, and perhaps a part of another one."""
+        size_bytes = (await self._header_at(source, position)).size_bytes
+        return await self._files.read(source, position, max(size_bytes, min(SEARCH_BYTES, -position % BLOCK_BYTES or BLOCK_BYTES)))
+
+    def _move_on(self, partition: Partition, source: Source, offset: Offset, next_offset: Offset, position: int) -> None:
+        """Remember where a consumer continues, and read ahead of it: further with each fetch, but within its share of the cache."""
+        now_ms, before = self._archive.clock.monotonic_ms(), self._cursors.pop((source.key, offset), None)
+        reader_count = 1
+        for cursor in reversed(self._cursors.values()):
+            if now_ms - cursor.read_ms > READER_MS or reader_count > self._files.cache.size_bytes_max // (2 * BLOCK_BYTES):
+                break
+            reader_count += 1
+        share = self._files.cache.size_bytes_max // (2 * BLOCK_BYTES * reader_count)
+        ahead_blocks = min(0 if before is None else 2 * before.ahead_blocks + 2, share, AHEAD_BLOCKS_MAX)
+        places = [(source, position)] if next_offset < source.segment.end_offset else []
+        left_blocks = self._files.read_ahead(source, position, ahead_blocks) if places else ahead_blocks
+        end_offset = source.segment.end_offset
+        while (left_blocks or not places) and end_offset < partition.log.log_start_offset and (part := self._known_part(partition, end_offset)):
+            if part.segment.start_offset != end_offset:
+                break
+            places.append((Source.of(remote_name(partition), part.segment), 0))
+            left_blocks, end_offset = self._files.read_ahead(*places[-1], left_blocks), part.segment.end_offset
+        if places:
+            self._cursors[places[0][0].key, next_offset] = _Cursor(places[0][1], now_ms, ahead_blocks)
+        if len(self._cursors) > CURSORS_MAX:
+            self._cursors.popitem(last=False)
+
+    async def _aborted(self, partition: Partition, part: Part, end_offset: Offset) -> list[tuple[ProducerId, Offset]]:
+        """Return the aborted transactions with records from the start of a part to `end_offset`. Their markers may be in any later segment."""
+        log, found = partition.log, list[tuple[ProducerId, Offset]]()
+        while True:
+            source = Source.of(remote_name(partition), part.segment)
+            for number, aborted in enumerate((await self._files.indexes(source)).aborted_from(part.start_offset), 1):
+                if aborted.last_offset >= part.end_offset:
+                    break
+                if aborted.first_offset < end_offset:
+                    found.append((aborted.producer_id, aborted.first_offset))
+                if aborted.last_stable_offset >= end_offset:
+                    return found
+                if number % ABORTED_PER_SLICE == 0:
+                    await asyncio.sleep(0)
+            if part.end_offset == part.segment.end_offset:
+                oldest = await self._files.oldest_open(source)
+                if oldest is None or oldest >= end_offset:
+                    return found
+            if part.end_offset >= log.log_start_offset and self._known_part(partition, part.end_offset) is None:
+                if log.lacks_archived_producers:  # The local index may lack these transactions.
+                    raise StoreError(f"{partition.name} has to read its producers from the archive first")
+                if log.damage.replay_offset is not None:
+                    raise StoreError(f"{partition.name} has to be repaired first")
+                return found + [(each.producer_id, each.first_offset) for each in log.segments.aborted_between(part.end_offset, end_offset)]
+            part = await self._part(partition, part.end_offset)
+
+    # --- Searches by time ---
+
+    async def find_time(self, partition: Partition, timestamp_ms: int | None) -> TimestampOffset | None:
+        timeout_ms = self._archive.settings.remote_list_offsets_request_timeout_ms
+        try:
+            async with asyncio.timeout(timeout_ms / 1000):
+                return await (self._newest(partition) if timestamp_ms is None else self._search(partition, timestamp_ms))
+        except TimeoutError:
+            raise RequestTimedOut(f"the archive did not find a time in {partition.name} within {timeout_ms} ms") from None
+
+    async def _next_part(self, partition: Partition, offset: Offset) -> Part | None:
+        """Return the segment with the first record from `offset` on, or None if that record is local."""
+        log = partition.log
+        while (offset := max(offset, log.earliest_offset)) < log.log_start_offset:
+            try:
+                return await self._part(partition, offset)
+            except OffsetOutOfRange:
+                continue
+        return None
+
+    async def _search(self, partition: Partition, timestamp_ms: int) -> TimestampOffset | None:
+        log, offset, count = partition.log, 0, 0
+        while True:
+            while (part := await self._next_part(partition, offset)) is not None:
+                claimed_ms = await self._claimed_ms(partition, part)
+                if claimed_ms >= timestamp_ms and (found := await self._search_in(partition, part, timestamp_ms)) is not None:
+                    return found
+                offset, count = part.end_offset, count + 1
+                if count % PARTS_PER_SLICE == 0:
+                    await asyncio.sleep(0)
+            local_start_offset = log.log_start_offset
+            found = await timestamps.offset_for_timestamp(log, timestamp_ms)
+            if log.log_start_offset == local_start_offset:  # Otherwise a segment has left the disk meanwhile.
+                return found
+
+    async def _claimed_ms(self, partition: Partition, part: Part) -> int:
+        """Return the largest timestamp of a part, or a later one. If its segment has none, the records are read once."""
+        if part.segment.max_timestamp_ms >= 0:
+            return part.segment.max_timestamp_ms
+        key = (part.segment.id, part.start_offset, part.end_offset)
+        largest_ms = self._largest_ms.get(key)
+        if largest_ms is None:
+            largest_ms = self._largest_ms[key] = await self._largest_in(partition, part)
+            if len(self._largest_ms) > LARGEST_TIMES_MAX:
+                self._largest_ms.popitem(last=False)
+        return largest_ms
+
+    async def _search_in(self, partition: Partition, part: Part, timestamp_ms: int) -> TimestampOffset | None:
+        source = Source.of(remote_name(partition), part.segment)
+        offset = part.start_offset
+        if part.segment.max_timestamp_ms >= 0:  # Otherwise the time index may lack records, too.
+            indexes = await self._files.indexes(source)
+            offset = max(offset, part.segment.start_offset + indexes.relative_offset_for(timestamp_ms))
+        with self._files.checking(source, LOG):
+            position = await self._start_for(source, offset)
+            while position < source.segment.size_bytes:
+                for header, batch in iterate_batches(await self._batches_at(source, position)):
+                    position += verify(batch).size_bytes
+                    if header.base_offset >= part.end_offset:
+                        return None
+                    if timestamps.may_reach(header, timestamp_ms) and header.last_offset >= part.start_offset:
+                        found = await timestamps.first_in_batch(partition.log, header, batch, timestamp_ms, start_offset=part.start_offset)
+                        if found is not None:
+                            return found
+                await asyncio.sleep(0)
+        return None
+
+    async def _newest(self, partition: Partition) -> TimestampOffset | None:
+        """Return the first record with the largest timestamp. That of a segment may belong to a record that was deleted or compacted."""
+        local = await timestamps.offset_of_max_timestamp(partition.log)
+        parts: list[Part] = []
+        claimed_ms: dict[Offset, int] = {}  # By the start of each part.
+        while (part := await self._next_part(partition, parts[-1].end_offset if parts else 0)) is not None:
+            parts.append(part)
+            claimed_ms[part.start_offset] = await self._claimed_ms(partition, part)
+            if len(parts) % PARTS_PER_SLICE == 0:
+                await asyncio.sleep(0)
+        parts.sort(key=lambda part: -claimed_ms[part.start_offset])
+        largest_ms = 0 if local is None else local.timestamp_ms
+        if not parts or claimed_ms[parts[0].start_offset] < largest_ms:
+            return local
+        for part in parts:
+            if claimed_ms[part.start_offset] < largest_ms:
+                break
+            if (found := await self._search(partition, claimed_ms[part.start_offset])) is not None:
+                return found
+            largest_ms = max(largest_ms, await self._largest_in(partition, part))
+        return await self._search(partition, largest_ms) or local
+
+    async def _largest_in(self, partition: Partition, part: Part) -> int:
+        """Return the largest timestamp of a part."""
+        source, largest_ms = Source.of(remote_name(partition), part.segment), -1
+        with self._files.checking(source, LOG):
+            position = await self._start_for(source, part.start_offset)
+            while position < source.segment.size_bytes:
+                for header, batch in iterate_batches(await self._batches_at(source, position)):
+                    position += verify(batch).size_bytes
+                    if header.base_offset >= part.end_offset:
+                        return largest_ms
+                    largest_ms = max(largest_ms, await timestamps.largest_in_batch(partition.log, header, batch, start_offset=part.start_offset))
+                await asyncio.sleep(0)
+        return largest_ms
+
+
+def _whole_batches(content: Buffer, *, end_offset: Offset, segment_end: Offset, is_checked: bool) -> Generator[None, None, _Batches]:
+    """Return how much of `content` is whole batches below `end_offset`. Unless it `is_checked`, check their CRCs. Works in slices."""
+    position, next_offset, has_transactions, count = 0, -1, False, 0
+    has_empty_batches = False
+    while position + HEADER_BYTES <= len(content) and position + size_at(content, position) <= len(content):
+        header = parse_header(content, position) if is_checked else verify(content, position)
+        if header.base_offset < next_offset or header.end_offset > segment_end:
+            raise CorruptMessage(f"a batch has the offset {header.base_offset}")
+        if header.end_offset > end_offset:
+            break
+        position, next_offset, count = position + header.size_bytes, header.end_offset, count + 1
+        has_transactions = has_transactions or header.is_transactional
+        has_empty_batches = has_empty_batches or not header.record_count
+        if count % BATCHES_PER_SLICE == 0:
+            yield
+    return _Batches(position, next_offset, has_transactions, has_empty_batches)

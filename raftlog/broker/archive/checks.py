@@ -1,0 +1,103 @@
+"""Compares the catalog with the store, which may have been damaged, or replaced by an older or incomplete copy. Each coroutine raises StoreError."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from typing import Final
+
+from raftlog.broker.archive.archive import Archive
+from raftlog.broker.archive.replica_state import Tier
+from raftlog.core.archive.objects import INDEXES, LOG, MANIFEST, key_of, topic_folder
+from raftlog.core.archive.owners import PREVIEW, RUN_TAKE
+from raftlog.core.archive.segments import RemoteName, RemotePartition, RemoteSegment, SegmentState
+from raftlog.core.metadata.entities import EMPTY
+from raftlog.errors import ObjectDamaged, ObjectMissing, StoreError
+from raftlog.storage.archive.archived_segments import require_objects
+
+CHECK_INTERVALS: Final = 12  # An hour by default. The claim is refused if the store goes back that far.
+SEGMENTS_AT_ONCE: Final = 16
+KEYS_PER_SLICE: Final = 200
+READS_MAX: Final = 3  # A manifest may be damaged on its way.
+
+
+class Incomplete(StoreError):
+    """The store lacks a segment of one partition."""
+
+
+async def sizes_below(archive: Archive, prefix: str) -> dict[str, int]:
+    sizes = {}
+    async for stored in archive.store.list(prefix):
+        sizes[stored.key] = stored.size_bytes
+        if len(sizes) % KEYS_PER_SLICE == 0:
+            await asyncio.sleep(0)
+    return sizes
+
+
+async def lacking(archive: Archive, name: RemoteName, segments: Sequence[RemoteSegment], sizes: Mapping[str, int] = EMPTY) -> list[RemoteSegment]:
+    """Return the segments that a restore would find damaged. `sizes` from a listing save requests."""
+    found = []
+    for start in range(0, len(segments), SEGMENTS_AT_ONCE):
+        some = segments[start : start + SEGMENTS_AT_ONCE]
+        results = await asyncio.gather(*(_is_whole(archive, key_of(name, each), each.size_bytes, sizes) for each in some), return_exceptions=True)
+        for segment, result in zip(some, results, strict=True):
+            if isinstance(result, BaseException):
+                raise result
+            if not result:
+                found.append(segment)
+    return found
+
+
+async def _is_whole(archive: Archive, key: str, log_bytes: int, sizes: Mapping[str, int]) -> bool:
+    for _ in range(READS_MAX):
+        with suppress(ObjectMissing, ObjectDamaged):
+            await require_objects(archive.store, key, log_bytes=log_bytes, listed_sizes=sizes)
+            return True
+        await archive.claim.require_archive()
+    return False
+
+
+async def has_records(archive: Archive, name: RemoteName, segment: RemoteSegment, sizes: Mapping[str, int]) -> bool:
+    """Return True if the `.log` of a segment is whole and not empty, whatever has become of its other objects."""
+    key = key_of(name, segment) + LOG
+    with suppress(ObjectMissing):
+        return segment.size_bytes > 0 and (sizes.get(key) == segment.size_bytes or await archive.store.size(key) == segment.size_bytes)
+    await archive.claim.require_archive()
+    return False
+
+
+async def require_all(archive: Archive, name: RemoteName, segments: Sequence[RemoteSegment]) -> None:
+    """Raise Incomplete if the store lacks one of these segments, unless it was deleted meanwhile."""
+    for segment in segments:
+        if await lacking(archive, name, [segment]) and (await archive.topic.sync()).of(name).state_of(segment.id) is SegmentState.COPY_FINISHED:
+            advice = f"Put them back, or {RUN_TAKE} to upload the records again that are still on the disks. {PREVIEW}"
+            raise Incomplete(f"the archive lacks objects of {key_of(name, segment)}, or they are damaged. {advice}")
+
+
+def is_check_due(archive: Archive, tier: Tier, remote: RemotePartition) -> bool:
+    """Return True if a leader should list its segments: some time after its election, and after each upload."""
+    if tier.partition.leading is None or not remote.finished or archive.settings.archive_read_only:
+        return False
+    now_ms, basis = archive.clock.monotonic_ms(), (tier.partition.leader_epoch, len(remote.finished) + remote.removal_count)
+    if tier.next_check is None and tier.checked != basis:
+        tier.next_check = (basis, now_ms + CHECK_INTERVALS * archive.settings.archive_interval_ms)
+    return tier.next_check is not None and tier.next_check[1] <= now_ms
+
+
+async def check(archive: Archive, tier: Tier) -> None:
+    """Look for all segments of a partition with one listing. Raises Incomplete."""
+    await archive.claim.confirm()
+    name = tier.name
+    segments, suspects = list(archive.topic.catalog.of(name).finished), []
+    sizes = await sizes_below(archive, f"{topic_folder(name.topic, name.topic_id)}{name.partition}/")
+    for number, segment in enumerate(segments, 1):
+        key = key_of(name, segment)
+        is_listed = sizes.get(key + LOG) == segment.size_bytes and sizes.get(key + INDEXES) and sizes.get(key + MANIFEST)
+        if not is_listed and segment.end_offset > tier.partition.log.earliest_offset:
+            suspects.append(segment)
+        if number % KEYS_PER_SLICE == 0:
+            await asyncio.sleep(0)
+    await require_all(archive, name, suspects)
+    if tier.next_check is not None:
+        tier.checked, tier.next_check = tier.next_check[0], None

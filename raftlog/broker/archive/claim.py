@@ -1,0 +1,164 @@
+"""Decides whether this cluster may write to the archive. `core/archive/owners.py` describes the chain of links that it reads.
+
+A broker acts only under a link whose token was committed after its own registration. A copy of the directories has none of those.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Final
+
+from raftlog.background import OccasionalWork
+from raftlog.broker.archive.unexpected import UnexpectedErrors
+from raftlog.broker.cluster.metadata import MetadataFollower
+from raftlog.config.node import Settings
+from raftlog.core.archive.owners import NOT_FOUND, Link, has_claimed, link_key, refusal, tokens_of
+from raftlog.core.metadata.image import MetadataImage
+from raftlog.environment import Clock, ObjectStore
+from raftlog.errors import ObjectMissing, StoreError
+from raftlog.ids import NO_NODE, REMOTE_METADATA_TOPIC, NodeId
+from raftlog.storage.archive.archived_cluster import read_owner
+
+CONFIRMING: Final = "confirming the claim of the archive"
+LAG_MS_MAX: Final = 5000  # So long may this broker's metadata be behind the store, or the keeper be late.
+WAIT_PERIODS: Final = 1.25  # After a start of the whole cluster, a running original gets so many of its periods to renew its claim.
+PAUSE_MS_MIN: Final = 20  # Between two looks at the store, while a broker waits.
+PAUSE_MS_MAX: Final = 2000
+
+
+class Refused(StoreError):
+    """The store has answered, and the archive is missing or not this cluster's. The message says what to do."""
+
+
+def keeper_of(image: MetadataImage) -> NodeId:
+    """Return the broker that should look after the archive, or NO_NODE."""
+    partition = image.partition((REMOTE_METADATA_TOPIC, 0))
+    return NO_NODE if partition is None else partition.leader
+
+
+class Claim:
+    """`generation` is that of the last confirmed link, and 0 before. If it changes, the archive may be a new and empty one."""
+
+    def __init__(
+        self,
+        store: ObjectStore,
+        cluster_id: str,
+        *,
+        clock: Clock,
+        settings: Settings,
+        metadata: MetadataFollower,
+        is_cut_off: Callable[[], bool],
+        unexpected: UnexpectedErrors,
+    ) -> None:
+        self.cluster_id = cluster_id
+        self.generation = 0
+        self._store = store
+        self._clock = clock
+        self._settings = settings
+        self._metadata = metadata
+        self._is_cut_off = is_cut_off
+        self._unexpected = unexpected
+        self._generation_min: tuple[int | None, int] = (None, 1)  # With the offset of its image.
+        self._next: asyncio.Future[Link | StoreError] | None = None  # The confirmation that has not begun yet.
+        self._confirming = OccasionalWork(self._serve_confirmations, CONFIRMING)
+
+    @property
+    def is_keeper(self) -> bool:
+        """True if this broker looks after the archive for its cluster. For a moment two brokers may think so."""
+        return keeper_of(self._metadata.image) == self._settings.node_id and not self._is_cut_off()
+
+    @property
+    def generation_min(self) -> int:
+        """The archive has at least this generation, or is not this cluster's. A higher token proves nothing: its link may have failed."""
+        image = self._metadata.image
+        if self._generation_min[0] != image.offset:  # It is asked for each partition.
+            self._generation_min = image.offset, min((token.generation for token in tokens_of(image)), default=1)
+        return self._generation_min[1]
+
+    @property
+    def is_current(self) -> bool:
+        """False before the first confirmation, and from `archive.claim` until the next one."""
+        return self.generation >= self.generation_min
+
+    def refused(self, reason: str) -> Refused:
+        return Refused(f"the archive {self._settings.archive_url} {reason}")
+
+    async def require_archive(self) -> None:
+        """Raise StoreError unless the store has an archive. It may belong to any cluster."""
+        try:
+            await self._store.size(link_key(0))
+        except ObjectMissing:
+            raise self.refused(NOT_FOUND) from None
+
+    async def confirm(self) -> Link:
+        """Return the newest link if the store, asked after this call began, shows that the archive is this cluster's. Raises StoreError.
+
+        After this broker's start, this waits for the next renewal.
+        """
+        if self._settings.archive_read_only:
+            raise self.refused("is not written to, because archive.read.only is set")
+        if self._next is None:
+            self._next = asyncio.get_running_loop().create_future()
+            self._confirming.wake()
+        result = await asyncio.shield(self._next)
+        if isinstance(result, StoreError):
+            raise type(result)(str(result))
+        return result
+
+    async def _serve_confirmations(self) -> None:
+        """Ask the store once for all who have called before."""
+        while (asked := self._next) is not None:
+            self._next = None
+            result: Link | StoreError = StoreError("the claim of the archive could not be confirmed")
+            try:
+                result = await self.own_link(must_be_witnessed=True)
+                self.generation = result.generation
+            except StoreError as error:
+                result = error
+            except Exception as error:
+                result = StoreError(self._unexpected.note(CONFIRMING, error))
+            finally:
+                asked.set_result(result)
+
+    async def require_own(self) -> None:
+        """Raise StoreError if a cluster that has had the archive finds it missing, or another's.
+
+        Unlike `confirm`, this does not wait for the first claim or for a renewal.
+        """
+        if has_claimed(tokens_of(self._metadata.image)) and not self._settings.archive_read_only:
+            await self.own_link(must_be_witnessed=False)
+
+    def is_witnessed(self, link: Link) -> bool:
+        """Return True if this cluster has renewed its claim with this link since this broker has registered."""
+        image = self._metadata.image
+        broker = image.brokers.get(self._settings.node_id)
+        return link.number > 0 and broker is not None and tokens_of(image).get(link.token, -1) >= broker.epoch
+
+    async def own_link(self, *, must_be_witnessed: bool) -> Link:
+        """Return the newest link if it is this cluster's. Wait a little if the answer may be out of date. Raises StoreError."""
+        start_ms, pause_ms = self._clock.monotonic_ms(), PAUSE_MS_MIN
+        while True:
+            was_claimed = has_claimed(tokens_of(self._metadata.image))
+            waited_ms = self._clock.monotonic_ms() - start_ms
+            owner = await read_owner(self._store)
+            reason = refusal(owner, tokens_of(self._metadata.image), self.cluster_id)
+            if owner is not None and reason is None:
+                if not must_be_witnessed or self.is_witnessed(owner):
+                    return owner
+                if waited_ms >= owner.period_ms * WAIT_PERIODS + LAG_MS_MAX:
+                    raise StoreError(f"the claim of the archive is not renewed: see the log of the broker that leads {REMOTE_METADATA_TOPIC}-0")
+            elif reason is not None:
+                if was_claimed if owner is None else owner.cluster_id != self.cluster_id:
+                    raise self.refused(reason)
+                if waited_ms >= LAG_MS_MAX:
+                    raise StoreError("this broker is cut off from the controllers") if self._is_cut_off() else self.refused(reason)
+            await asyncio.sleep(pause_ms / 1000)
+            pause_ms = min(pause_ms * 3 // 2, PAUSE_MS_MAX)
+
+    async def close(self) -> None:
+        await self._confirming.close()
+        if self._next is None:
+            self._next = asyncio.get_running_loop().create_future()
+        if not self._next.done():
+            self._next.set_result(StoreError("this broker is stopping"))

@@ -1,0 +1,415 @@
+"""A broker's part in a moment: it cuts the partitions that it leads, and uploads their records. `recorder.py` has the order of the steps.
+
+To cut a partition is to note its start and its end. The log itself does not change.
+
+The archive must get the records between the two as they were. So until their upload, the partition
+is not compacted beyond the cut, and DeleteRecords waits a little. If records are deleted anyway, or
+the leader changes, an Obstacle ends the recording, and the archive keeps its last moment.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Collection, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Final, NamedTuple
+
+from raftlog.background import BackgroundTasks
+from raftlog.broker.archive.archive import PARTITIONS_PER_SLICE, Archive
+from raftlog.broker.archive.backup_scheduler import Copies
+from raftlog.broker.archive.partition_backup import Copy
+from raftlog.broker.archive.partition_progress import Mode, Recorded
+from raftlog.broker.archive.replica_state import Tier
+from raftlog.broker.coordinators.groups import GroupCoordinators, topics_with_stale_offsets
+from raftlog.broker.coordinators.transactions import TransactionCoordinators
+from raftlog.broker.replication.replicas import ReplicaManager
+from raftlog.core.archive.moment_steps import Answer, Question, Step
+from raftlog.core.archive.moments import Cut, MomentId
+from raftlog.core.log.epochs import EpochCache
+from raftlog.core.metadata.image import MetadataImage
+from raftlog.errors import StoreError
+from raftlog.ids import GROUP_METADATA_TOPIC, SHARE_STATE_TOPIC, LeaderEpoch, Offset, TopicName, TopicPartition
+
+OF_GROUPS: Final = (GROUP_METADATA_TOPIC, SHARE_STATE_TOPIC)
+MARKERS_MS_MAX: Final = 1000  # The wait for the markers of transactions that have committed.
+MARKERS_LOOK_MS: Final = 2
+UPLOAD_LOOK_MS_MIN: Final = 10  # Between two looks at the uploads. It grows to the usual pause.
+DELETION_WAIT_MS_MAX: Final = 5000
+COMPACTION_WAIT_INTERVALS: Final = 3  # Then the moment is given up, so that an outage of the store does not stop compaction.
+SILENCE_MS_MAX: Final = 30_000  # Without a question for so long, the keeper has failed.
+
+
+class Obstacle(Exception):
+    """The moment can't be completed. The message names the partition or the broker, for the operator."""
+
+
+class _End(NamedTuple):
+    offset: Offset
+    epochs: tuple[tuple[LeaderEpoch, Offset], ...]
+
+
+class _GroupTopics(NamedTuple):
+    """The topics that the groups' offsets meant when their logs were cut."""
+
+    image: MetadataImage
+    deleted: set[TopicName]  # Their offsets were not removed yet.
+
+
+@dataclass(slots=True, kw_only=True)
+class _PendingCut:
+    """A cut whose records are not known to be in the archive yet."""
+
+    copy: Copy
+    mode: Mode
+    is_tiered: bool
+    start_offset: Offset
+    start_epochs: Sequence[tuple[LeaderEpoch, Offset]]  # The log forgets them when its start moves.
+    tiered_end: Offset  # Remote segments had the records below it when the start was noted.
+    end: _End | None = None  # None until the step that notes it.
+    is_overdue: bool = False  # DeleteRecords has waited for it in vain, and does not wait again.
+
+
+@dataclass(slots=True, kw_only=True)
+class _Recording:
+    """This broker's part of one moment. Each cut moves from `pending` to `done`."""
+
+    id: MomentId
+    begun_ms: int  # This and the next are monotonic times.
+    asked_ms: int
+    committed_count: int = 0  # Of transactions, when the pause took effect.
+    pending: dict[TopicPartition, _PendingCut] = field(default_factory=dict)
+    done: dict[Copy, Cut] = field(default_factory=dict)
+    group_topics: _GroupTopics | None = None  # Until they are compared with the moment's.
+    obstacle: str = ""
+
+
+class Cuts:
+    """`upload` begins the upload of a tiered partition, if one is due."""
+
+    def __init__(
+        self,
+        archive: Archive,
+        replicas: ReplicaManager,
+        copies: Copies,
+        groups: GroupCoordinators,
+        transactions: TransactionCoordinators,
+        upload: Callable[[Tier], None],
+    ) -> None:
+        self.work = BackgroundTasks()
+        self._archive = archive
+        self._replicas = replicas
+        self._copies = copies
+        self._groups = groups
+        self._transactions = transactions
+        self._upload = upload
+        self._recording: _Recording | None = None
+        self._is_reading_oldest = False
+
+    async def answer(self, question: Question) -> Answer:
+        """Take one step."""
+        try:
+            if question.step is Step.LOOK:
+                return await self._look(question)
+            if question.step is Step.PAUSE and question.moment is not None:
+                self._begin(question.moment)
+            recording = self._recording
+            if recording is None or recording.id != question.moment:
+                raise Obstacle(f"broker {self._archive.settings.node_id} has given it up")
+            if recording.obstacle:
+                raise Obstacle(recording.obstacle)
+            recording.asked_ms = self._archive.clock.monotonic_ms()
+            return await self._take(question, recording)
+        except Obstacle as obstacle:
+            return Answer(obstacle=str(obstacle))
+
+    async def _take(self, question: Question, recording: _Recording) -> Answer:
+        step = question.step
+        if step is Step.PAUSE:
+            await self._await_markers(recording)
+        elif step is Step.REFERENCES:
+            await self._note_starts(recording)
+            if self._groups.loaded():
+                recording.group_topics = _GroupTopics(self._replicas.image, topics_with_stale_offsets(self._groups))
+            await self._note_ends(recording, lambda copy: copy.led.name.topic in OF_GROUPS)
+        elif step is Step.RECORDS:
+            await self._note_ends(recording, lambda copy: not copy.led.has_schemas)
+        elif step is Step.RESUME:
+            await self._note_ends(recording, lambda _: True)  # Only the schemas are left.
+            self._resume(recording)
+        elif step is Step.CANCEL:
+            self._give_up(recording, "the keeper has given it up")
+        else:
+            return await self._collect(recording, question.metadata_offset)
+        return Answer(metadata_offset=self._replicas.image.offset)
+
+    async def _collect(self, recording: _Recording, metadata_offset: Offset) -> Answer:
+        """Return the cuts, or what they are still waiting for. The keeper then asks again."""
+        if recording.group_topics is not None:
+            image = self._replicas.image
+            if image.offset < metadata_offset:
+                return Answer(holder=f"the metadata of broker {self._archive.settings.node_id} is out of date")
+            await _refuse_recreated(recording.group_topics, image)
+            recording.group_topics = None
+            _require_alive(recording)
+        if recording.pending:
+            return Answer(holder=_waiting_text(next(iter(recording.pending.values()))))
+        return Answer(cuts=list(recording.done.values()))
+
+    async def _led(self) -> AsyncIterator[Copy]:
+        for number, partition in enumerate(list(self._replicas.hosted()), 1):
+            if (copy := self._copies.of(partition)) is not None:
+                yield copy
+            if number % PARTITIONS_PER_SLICE == 0:
+                await asyncio.sleep(0)
+
+    # --- Between two moments ---
+
+    async def _look(self, question: Question) -> Answer:
+        """Learn which moments the archive has, and say for how long changes have waited for the next."""
+        history, recording = self._archive.history, self._recording
+        history.newest = question.moment
+        if recording is not None and recording.id == question.moment:
+            self._recording = None
+            for copy, cut in recording.done.items():
+                recorded = Recorded(cut.start_offset, cut.end_offset, cut.head)
+                copy.led.note_recorded(recorded, at_ms=recording.begun_ms)
+        if question.oldest not in (None, history.oldest) and not self._is_reading_oldest:
+            self._is_reading_oldest = True
+            self.work.spawn(self._read_oldest(question.oldest))
+        waiting_ms = 0
+        async for copy in self._led():
+            waiting_ms = max(waiting_ms, copy.led.unrecorded_ms(), copy.unrecorded_head_ms())
+        return Answer(waiting_ms=waiting_ms)
+
+    async def _read_oldest(self, oldest: MomentId) -> None:
+        try:
+            with suppress(StoreError):  # The next look tries again, and other work reports a failed store.
+                await self._archive.history.begin_at(oldest)
+        finally:
+            self._is_reading_oldest = False
+
+    # --- Cutting ---
+
+    def _begin(self, moment_id: MomentId) -> None:
+        if self._recording is not None:
+            self._give_up(self._recording, "a later one has begun")
+        now_ms = self._archive.clock.monotonic_ms()
+        self._recording = _Recording(id=moment_id, begun_ms=now_ms, asked_ms=now_ms)
+        self._transactions.commit_pause.begin()
+        self.work.spawn(self._watch(self._recording))
+
+    async def _await_markers(self, recording: _Recording) -> None:
+        """Wait until the transactions that began to commit before the pause have all their markers."""
+        clock = self._archive.clock
+        while (partition := self._transactions.committing_partition()) is not None:
+            if clock.monotonic_ms() - recording.begun_ms > MARKERS_MS_MAX:
+                raise Obstacle(f"{partition} is loading, or can't write the markers of a transaction")
+            await asyncio.sleep(MARKERS_LOOK_MS / 1000)
+        recording.committed_count = self._transactions.committed_count
+
+    async def _note_starts(self, recording: _Recording) -> None:
+        async for copy in self._led():
+            _require_alive(recording)
+            led = copy.led
+            log = led.partition.log
+            is_tiered = log.config.remote_storage_enable
+            led.untiered_from = None if is_tiered else (led.untiered_from or recording.id)
+            recording.pending[led.partition.name] = _PendingCut(
+                copy=copy,
+                mode=led.mode,
+                is_tiered=is_tiered,
+                start_offset=log.earliest_offset,
+                start_epochs=log.epochs.entries(),
+                tiered_end=led.tiered_end(),
+            )
+
+    async def _note_ends(self, recording: _Recording, is_next: Callable[[Copy], bool]) -> None:
+        """Note the end of each partition that `is_next` accepts, unless an earlier step has done so."""
+        for number, cut in enumerate(list(recording.pending.values()), 1):
+            _require_alive(recording)
+            if cut.end is None and is_next(cut.copy):
+                cut.end = _end_of(cut)
+                cut.copy.led.partition.log.compaction_limit = cut.end.offset
+            if number % PARTITIONS_PER_SLICE == 0:
+                await asyncio.sleep(0)
+
+    def _resume(self, recording: _Recording) -> None:
+        """End the pause, and begin the uploads. Raises Obstacle if the pause has not held.
+
+        A pause ends by itself after a while. A commit could then be in only some of the cuts.
+        """
+        transactions = self._transactions
+        was_quiet = (
+            transactions.commit_pause.is_on
+            and transactions.committing_partition() is None
+            and transactions.committed_count == recording.committed_count
+        )
+        if not was_quiet:
+            raise Obstacle(f"transactions have committed on broker {self._archive.settings.node_id} meanwhile")
+        transactions.commit_pause.end()
+        watched = partial(self._upload_all, recording)
+        self.work.spawn(self._archive.unexpected.lasting(watched, "uploading the records of a moment"))
+
+    def _give_up(self, recording: _Recording, reason: str) -> None:
+        if recording is self._recording:
+            self._transactions.commit_pause.end()
+        recording.obstacle = recording.obstacle or reason
+        for cut in recording.pending.values():
+            _release(cut)
+        recording.pending.clear()
+
+    async def _watch(self, recording: _Recording) -> None:
+        """Give a moment up if its keeper has failed."""
+        archive = self._archive
+        while recording is self._recording and not recording.obstacle:
+            await asyncio.sleep(archive.look_ms / 1000)
+            silence_ms = archive.clock.monotonic_ms() - recording.asked_ms
+            if recording.pending and silence_ms > SILENCE_MS_MAX + archive.look_ms:
+                self._give_up(recording, "the keeper was silent for too long")
+
+    # --- Uploading ---
+
+    async def _upload_all(self, recording: _Recording) -> None:
+        pause_ms: float = UPLOAD_LOOK_MS_MIN
+        try:
+            while recording.pending:
+                for number, cut in enumerate(list(recording.pending.values()), 1):
+                    _require_alive(recording)
+                    self._advance(recording, cut)
+                    if number % PARTITIONS_PER_SLICE == 0:
+                        await asyncio.sleep(0)
+                await asyncio.sleep(pause_ms / 1000)
+                pause_ms = min(pause_ms * 1.25, self._archive.look_ms)
+        except Obstacle as obstacle:
+            self._give_up(recording, str(obstacle))
+
+    def _advance(self, recording: _Recording, cut: _PendingCut) -> None:
+        """Complete a cut if the archive has its records. Otherwise begin their upload."""
+        assert cut.end is not None
+        archive, copy, led = self._archive, cut.copy, cut.copy.led
+        config = led.partition.log.config
+        if not led.is_current or led.mode is not cut.mode or config.remote_storage_enable != cut.is_tiered:
+            raise Obstacle(f"{led.name} has got another leader or other configs")
+        if self._is_archived(cut, cut.end.offset):
+            recording.done[copy] = Cut(
+                topic_id=led.name.topic_id,
+                partition=led.name.partition,
+                start_offset=cut.start_offset,
+                end_offset=cut.end.offset,
+                epochs=cut.end.epochs,
+                head=copy.newest_stamp,
+                is_copied=cut.mode is Mode.COPIED,
+                is_tiered=cut.is_tiered,
+            )
+            _release(recording.pending.pop(led.partition.name))
+            return
+        waited_ms = archive.clock.monotonic_ms() - recording.begun_ms
+        if config.compacts and waited_ms > COMPACTION_WAIT_INTERVALS * archive.settings.archive_interval_ms:
+            raise Obstacle(_waiting_text(cut))
+        if cut.mode is Mode.COPIED:
+            self._copies.hurry(copy, cut.end.offset)
+        elif (tier := led.tier) is not None:
+            tier.wanted_end = cut.end.offset
+            self._upload(tier)
+
+    def _is_archived(self, cut: _PendingCut, end_offset: Offset) -> bool:
+        """Return True if the archive has the records of a cut.
+
+        An archive that reaches the end may still lack the first ones, if they were deleted before
+        their upload. That raises Obstacle.
+        """
+        led, log = cut.copy.led, cut.copy.led.partition.log
+        first_offset = max(cut.start_offset, cut.tiered_end)
+        if cut.mode is Mode.EXCLUDED or end_offset <= cut.start_offset:
+            return True
+        if led.is_outdated:
+            return False
+        if cut.mode is Mode.COPIED:
+            if not cut.copy.reaches(end_offset):
+                return False
+            head = led.head
+            has_all = end_offset <= first_offset or (head is not None and head.start_offset <= first_offset and end_offset <= head.end_offset)
+        else:
+            catalog, tier = self._archive.topic.catalog, led.tier
+            if tier is None or not tier.is_current(catalog) or led.tiered_end() < end_offset:
+                return False
+            has_all = log.earliest_offset <= first_offset or catalog.of(led.name).has_range(
+                log.epochs, start_offset=first_offset, end_offset=end_offset, high_watermark=led.partition.high_watermark
+            )
+        if not has_all:
+            raise Obstacle(f"records of {led.name} were deleted before their upload")
+        return True
+
+    async def before_deletion(self, partitions: Collection[TopicPartition], *, timeout_ms: int) -> None:
+        """Let DeleteRecords wait a little for the uploads of a moment. Otherwise a program that purges often would prevent all moments."""
+        clock = self._archive.clock
+        end_ms = clock.monotonic_ms() + min(DELETION_WAIT_MS_MAX, timeout_ms // 2)
+        has_waited = False
+        while (awaited := self._awaited(partitions)) and clock.monotonic_ms() < end_ms:
+            has_waited = True
+            await asyncio.sleep(UPLOAD_LOOK_MS_MIN / 1000)
+        for cut in awaited:
+            cut.is_overdue = has_waited
+
+    def _awaited(self, partitions: Collection[TopicPartition]) -> list[_PendingCut]:
+        if self._recording is None:
+            return []
+        cuts = map(self._recording.pending.get, partitions)
+        return [cut for cut in cuts if cut is not None and not cut.is_overdue]
+
+
+def _require_alive(recording: _Recording) -> None:
+    if recording.obstacle:
+        raise Obstacle(recording.obstacle)
+
+
+async def _refuse_recreated(former: _GroupTopics, image: MetadataImage) -> None:
+    """Raise Obstacle if a group's offset may be of a former topic with the same name. The group would skip input."""
+    deleted = set(former.deleted)
+    if former.image.topic_names is not image.topic_names:
+        for number, (topic_id, name) in enumerate(former.image.topic_names.items(), 1):
+            if topic_id not in image.topic_names:
+                deleted.add(name)
+            if number % PARTITIONS_PER_SLICE == 0:
+                await asyncio.sleep(0)
+    for name in sorted(deleted):
+        if name in image.topics:
+            raise Obstacle(f"{name} was created again, and groups may still have offsets on the former topic")
+
+
+def _end_of(cut: _PendingCut) -> _End:
+    """Return where the committed records of a partition end now. Raises Obstacle.
+
+    The high watermark of a new or cut-off leader may be too low: it could lack acknowledged output.
+    """
+    led, partition = cut.copy.led, cut.copy.led.partition
+    end_offset = partition.high_watermark
+    if cut.mode is Mode.EXCLUDED:
+        if partition.log.config.remote_storage_enable:  # Its uploads are off, but its older records are in the archive.
+            end_offset = min(end_offset, led.tiered_end())
+    elif not led.is_sure or end_offset < led.leading.epoch_start_offset:
+        raise Obstacle(f"the leader of {led.name} does not know yet which records are committed")
+    log = partition.log
+    deleted = [(epoch, offset) for epoch, offset in cut.start_epochs if offset < log.earliest_offset]
+    epochs = EpochCache()
+    for epoch, offset in (*deleted, *log.epochs.entries()):
+        if offset < end_offset:
+            epochs.assign(epoch, offset)
+    return _End(end_offset, tuple(epochs.entries()))
+
+
+def _release(cut: _PendingCut) -> None:
+    """Let compaction and uploads follow their usual rules again."""
+    led = cut.copy.led
+    led.partition.log.compaction_limit = None
+    if led.tier is not None:
+        led.tier.wanted_end = 0
+
+
+def _waiting_text(cut: _PendingCut) -> str:
+    led = cut.copy.led
+    if cut.mode is Mode.TIERED and cut.end is not None and led.partition.last_stable_offset < cut.end.offset:
+        return f"{led.name} has an open transaction"
+    return f"{led.name} is not uploaded yet"

@@ -1,0 +1,223 @@
+"""The keeper keeps a deleted topic in the archive for `archive.deleted.topics.retention.ms`, and then deletes its objects.
+
+A topic gets a note before a state without it is written. Its objects are deleted only if the metadata log had the record of its deletion.
+A topic that is merely missing, after a partial restore or the recovery of a quorum, stays for ever.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Container, Iterable, Mapping
+from contextlib import suppress
+from typing import Final
+
+from msgspec.structs import replace
+
+from raftlog.broker.archive.archive import Archive
+from raftlog.broker.archive.claim import Refused
+from raftlog.broker.archive.removals import Removals, some_segments
+from raftlog.broker.archive.renewals import QUIET_FAILURES, period_ms
+from raftlog.broker.cluster.metadata import MetadataFollower
+from raftlog.core.archive.backups import COPIES
+from raftlog.core.archive.envelope import NewerFormat
+from raftlog.core.archive.objects import topic_folder, topic_of
+from raftlog.core.archive.progress import Entry, Progress
+from raftlog.core.archive.segments import RemoteName
+from raftlog.core.archive.state import DeletedTopic, State, encode_note
+from raftlog.core.metadata.entities import EMPTY, Topic
+from raftlog.core.metadata.image import MetadataImage
+from raftlog.errors import ObjectDamaged, ObjectMissing, StoreError
+from raftlog.ids import REMOTE_METADATA_TOPIC, TopicId, TopicName
+from raftlog.slices import in_slices
+from raftlog.storage.archive.archived_backups import read_reports
+from raftlog.storage.archive.archived_cluster import note_keys, read_note
+
+PURGING: Final = "deleting the objects of deleted topics from the archive"
+REMEMBERED_MAX: Final = 10_000  # Further deleted topics that were in no state keep their objects, but can't be restored.
+NOTES_AT_ONCE: Final = 8
+KEYS_PER_STEP: Final = 1000
+ITEMS_PER_SLICE: Final = 500
+ROUNDS_PER_QUIET_LOOK: Final = 5  # While there is no note and no new state.
+ROUNDS_PER_LISTING: Final = 60  # All copies are listed only so seldom: once an hour by default.
+
+logger = logging.getLogger("raftlog.broker.tiering.deleted_topics")  # Operators set its level by this name.
+
+
+class DeletedTopics:
+    """`written` returns the last state that this broker has written, or None if it is not the keeper."""
+
+    def __init__(self, archive: Archive, removals: Removals, metadata: MetadataFollower, written: Callable[[], State | None]) -> None:
+        self.noted_offset = 0  # The highest metadata offset in this broker's notes. Only a moment from there on lets a topic go.
+        self._archive = archive
+        self._removals = removals
+        self._metadata = metadata
+        self._written = written
+        self._last_seen: dict[TopicId, tuple[Topic, Mapping[str, str]]] = {}  # Topics that were deleted, and have no note yet.
+        self._notes: dict[str, DeletedTopic] = {}  # Those that were read, by their keys.
+        self._quiet_state: State | None = None  # The state of the last look, if that found no deleted topic.
+
+    # --- Notes ---
+
+    def remember(self, before: MetadataImage, deleted: Mapping[TopicId, TopicName]) -> None:
+        """Keep topics as they were just before their deletion. The last state may lack them, or some of their partitions."""
+        for topic_id in deleted:
+            if len(self._last_seen) < REMEMBERED_MAX and (topic := before.topic_by_id(topic_id)) is not None:
+                self._last_seen[topic_id] = (topic, before.topic_configs(topic.name))
+
+    async def note_missing(self, before: MetadataImage, state: State) -> None:
+        """Write a note for each topic that the next state lacks. Raises StoreError."""
+        image = state.image
+        missing = {}
+        for count, topic in enumerate(() if before.topic_names is image.topic_names else before.topics.values(), 1):
+            if topic.topic_id not in image.topic_names:
+                missing[topic.topic_id] = (topic, before.topic_configs(topic.name))
+            if count % ITEMS_PER_SLICE == 0:
+                await asyncio.sleep(0)
+        for count, (topic_id, seen) in enumerate(list(self._last_seen.items()), 1):
+            if topic_id in image.deletions or topic_id in missing:  # Otherwise it was deleted after this image.
+                missing[topic_id] = seen
+            if count % ITEMS_PER_SLICE == 0:
+                await asyncio.sleep(0)
+        if not missing:
+            return
+        waiting, reports, keys = iter(missing.values()), await self._reports_on(missing), await note_keys(self._archive.store)
+
+        async def write() -> None:
+            for topic, configs in waiting:
+                if topic.name != REMOTE_METADATA_TOPIC:  # A restore makes a new one.
+                    noted = await self._reports_in(keys.get(topic.topic_id, []))
+                    progress = (*noted, *(each for each in reports.get(topic.topic_id, ()) if each not in noted))
+                    head = replace(state.head, is_deleted=topic.topic_id in image.deletions, progress=progress)
+                    await self._put(DeletedTopic(head, topic, configs))
+                self._last_seen.pop(topic.topic_id, None)
+
+        for result in await asyncio.gather(*(write() for _ in range(min(NOTES_AT_ONCE, len(missing)))), return_exceptions=True):
+            if result is not None:
+                raise result
+
+    async def _reports_on(self, topic_ids: Container[TopicId]) -> dict[TopicId, list[Progress]]:
+        """Return what the brokers have said about some topics. Only that tells a restore which of their records were deleted."""
+        found: dict[TopicId, list[Progress]] = {}
+        with suppress(NewerFormat):  # Waiting for an upgrade would leave the archive without a new state.
+            for report in await read_reports(self._archive.store, notice=logger.warning):
+                entries: dict[TopicId, list[Entry]] = {}
+                for entry in report.entries:
+                    if entry.topic_id in topic_ids:
+                        entries.setdefault(entry.topic_id, []).append(entry)
+                for topic_id, own in entries.items():
+                    found.setdefault(topic_id, []).append(replace(report, entries=own))
+                await asyncio.sleep(0)
+        return found
+
+    async def _reports_in(self, keys: list[str]) -> tuple[Progress, ...]:
+        """Return the reports in a topic's newest whole note. The brokers may have deleted them since an attempt whose state was not written."""
+        for key in keys:
+            with suppress(ObjectMissing, ObjectDamaged, NewerFormat):
+                return (await read_note(self._archive.store, key)).head.progress
+        return ()
+
+    async def _put(self, note: DeletedTopic) -> None:
+        content = await in_slices(encode_note(note))
+        await self._archive.claim.confirm()
+        await self._archive.put_checked(note.key, content)
+        if note.head.stamp.generation == self._archive.claim.generation:
+            self.noted_offset = max(self.noted_offset, note.head.stamp.offset)
+
+    # --- Deleting ---
+
+    async def run(self) -> None:
+        archive, failure_count, round_count = self._archive, 0, 0
+        while True:
+            await archive.clock.sleep_ms(period_ms(archive.settings))
+            try:
+                state = self._written()
+                is_quiet = state is self._quiet_state and round_count % ROUNDS_PER_QUIET_LOOK > 0
+                if state is not None and not is_quiet:
+                    await self._look_at_all(state, lists_copies=round_count % ROUNDS_PER_LISTING == 0)
+                round_count, failure_count = 0 if state is None else round_count + 1, 0
+                archive.succeeded(PURGING)
+            except Refused:
+                pass  # The renewals report it.
+            except StoreError as error:
+                failure_count += 1
+                if failure_count > QUIET_FAILURES:
+                    archive.failed(PURGING, error)
+
+    async def _look_at_all(self, state: State, *, lists_copies: bool) -> None:
+        """The notes of all topics that `state` lacks were written before it, so the listing has them."""
+        archive = self._archive
+        keys = await note_keys(archive.store)
+        tiered = await self._tiered_partitions(state)
+        unnoted = {topic_id: names[0].topic for topic_id, names in tiered.items() if topic_id in state.image.deletions}
+        if lists_copies and any(True for _ in state.image.deletions):
+            async for stored in archive.store.list(COPIES):
+                if (found := topic_of(stored.key.removeprefix(COPIES))) is not None and found[1] in state.image.deletions:
+                    unnoted[found[1]] = found[0]
+        for topic_id, name in unnoted.items():
+            if topic_id not in keys:  # It came and went while no keeper was looking, or an upload was late.
+                await self._put(
+                    DeletedTopic(replace(state.head, is_deleted=True, written_ms=archive.clock.wall_ms()), Topic(name, topic_id, {}), EMPTY)
+                )
+        self._quiet_state = None if keys or unnoted else state
+        known, self._notes, problem = self._notes, {}, None
+        for count, (topic_id, own_keys) in enumerate(keys.items(), 1):
+            try:
+                note = self._notes[own_keys[0]] = known.get(own_keys[0]) or await read_note(archive.store, own_keys[0])
+                await self._look_at(note, own_keys, state, tiered.get(topic_id, ()))
+            except Refused:
+                raise
+            except (ObjectDamaged, NewerFormat) as error:
+                problem = f"{error}. Its topic stays in the archive until you delete that object and the topic's folders"
+            except StoreError as error:  # The other topics do not wait for this one.
+                problem = str(error)  # The error itself would be in a cycle with this frame, and keep the state.
+            if count % ITEMS_PER_SLICE == 0:
+                await asyncio.sleep(0)
+        if problem is not None:
+            raise StoreError(problem)
+
+    async def _tiered_partitions(self, state: State) -> dict[TopicId, list[RemoteName]]:
+        """Return the partitions with remote segments of the topics that a state lacks."""
+        found: dict[TopicId, list[RemoteName]] = {}
+        for count, remote in enumerate(list((await self._archive.topic.sync()).partitions.values()), 1):
+            if (remote.finished or remote.unfinished) and remote.name.topic_id not in state.image.topic_names:
+                found.setdefault(remote.name.topic_id, []).append(remote.name)
+            if count % ITEMS_PER_SLICE == 0:
+                await asyncio.sleep(0)
+        return found
+
+    async def _look_at(self, note: DeletedTopic, keys: list[str], state: State, tiered: Iterable[RemoteName]) -> None:
+        archive, topic = self._archive, note.topic
+        retention_ms = archive.settings.archive_deleted_topics_retention_ms
+        if note.head.stamp > state.head.stamp or self._written() is None:
+            return  # The state that belongs to it may not be written yet.
+        if topic.topic_id in state.image.topic_names:  # It was restored.
+            await self._delete(keys)
+        elif archive.history.needs_topic(note.head.stamp):
+            return
+        elif note.head.is_deleted and 0 <= retention_ms <= archive.clock.trusted_wall_ms() - note.head.written_ms:
+            await self._purge(note, keys, tiered)
+
+    async def _purge(self, note: DeletedTopic, keys: list[str], tiered: Iterable[RemoteName]) -> None:
+        archive, topic = self._archive, note.topic
+        await self._delete(keys[1:])
+        await self._put(DeletedTopic(note.head, Topic(topic.name, topic.topic_id, {}), EMPTY))  # No restore brings back a part of it.
+        for name in tiered:
+            while segments := some_segments(archive.topic.catalog.of(name)):
+                await self._removals.remove(name, segments)
+        folder = topic_folder(topic.name, topic.topic_id)
+        for prefix in (folder, COPIES + folder):  # The catalog of a restored cluster lacks the segments of topics that were deleted before.
+            found = []
+            async for stored in archive.store.list(prefix):
+                found.append(stored.key)
+                if len(found) == KEYS_PER_STEP:
+                    await self._delete(found)
+                    found = []
+            await self._delete(found)
+        await self._delete(keys[:1])
+        logger.info("the deleted topic %s has left the archive, and can't be restored any more", topic.name)
+
+    async def _delete(self, keys: list[str]) -> None:
+        if keys:
+            await self._archive.claim.confirm()
+            await self._archive.store.delete(keys)

@@ -1,0 +1,351 @@
+"""Makes room in the archive on the operator's order: gives up old moments, deleted topics and deleted records.
+
+An order gives up the oldest moments. Then it asks `History` what the others may need, as the
+regular work does, and deletes the rest. That also covers a moment that is still being recorded.
+
+The regular work can't delete in its place. It first renews the claim and writes a report for a
+later restore, and a full store takes no write. So this deletes first, and the report follows.
+
+There is one exception. If the store has no room for a new moment, the order FREE also deletes the
+topics and records that the cluster has deleted after the newest one. FREE_MOMENTS gives that moment
+up once another is recorded.
+
+An order gives up only what its preview has shown: see `previews.py`.
+Each leader frees its partitions, and the keeper the deleted topics.
+Each coroutine raises RaftlogError.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import partial
+from itertools import takewhile
+from typing import Final
+
+from raftlog.broker.archive.archive import Archive
+from raftlog.broker.archive.backup_scheduler import Copies
+from raftlog.broker.archive.checks import KEYS_PER_SLICE
+from raftlog.broker.archive.history import History
+from raftlog.broker.archive.partition_progress import Led
+from raftlog.broker.archive.previews import Shown
+from raftlog.broker.archive.removals import SEGMENTS_PER_STEP, Removals
+from raftlog.broker.cluster.metadata import MetadataFollower
+from raftlog.broker.replication.replicas import ReplicaManager
+from raftlog.core.archive import records, state
+from raftlog.core.archive.backups import COPIES, HEAD, Listing, Piece, Stamp, copy_key, head_stamps
+from raftlog.core.archive.moments import MomentId
+from raftlog.core.archive.objects import key_of, topic_of
+from raftlog.core.archive.segments import RemoteName, RemoteSegment, SegmentState
+from raftlog.errors import ObjectDamaged, ObjectMissing, StoreError
+from raftlog.ids import Offset, TopicId, TopicName
+from raftlog.storage.archive.archived_backups import get_head, list_copies
+from raftlog.storage.archive.archived_cluster import note_keys, read_note
+from raftlog.storage.archive.archived_moments import list_moments
+from raftlog.text.display import counted, iso_time, size_text
+
+KEYS_PER_STEP: Final = 1000
+PREVIEW_BYTES_MAX: Final = 30_000  # With its last lines, a preview must fit into one answer.
+
+
+@dataclass(kw_only=True)
+class _Item:
+    """One thing to give up. A store deletes the `keys` in any order, and the rest follows."""
+
+    text: str
+    keys: list[str] = field(default_factory=list)
+    later_keys: list[str] = field(default_factory=list)
+    topic_id: TopicId | None = None  # This and the next are set for a deleted topic.
+    deletion: state.Stamp | None = None
+    name: RemoteName | None = None
+    segments: Sequence[RemoteSegment] = ()
+    stamps: set[Stamp] = field(default_factory=set)
+    end_offset: Offset = 0  # The deleted records end here.
+    is_allowed: Callable[[], bool] = lambda: True
+
+
+class Freeing:
+    def __init__(
+        self,
+        archive: Archive,
+        replicas: ReplicaManager,
+        copies: Copies,
+        removals: Removals,
+        metadata: MetadataFollower,
+    ) -> None:
+        self._archive = archive
+        self._replicas = replicas
+        self._copies = copies
+        self._removals = removals
+        self._metadata = metadata
+
+    async def preview(self) -> tuple[list[str], Shown]:
+        """Return a line for each thing that `free` would give up, and what the lines stand for."""
+        found, history = await self._items(None)
+        items = _fitting(found)
+        shown = Shown(newest_moment=history.oldest, metadata_stamp=await self._metadata_stamp())
+        for item in items:
+            if item.topic_id is not None and item.deletion is not None:
+                shown.deletions[item.topic_id] = item.deletion
+            if item.name is not None:
+                shown.add_records(item.name, item.end_offset)
+                shown.stamps.setdefault(item.name, set()).update(item.stamps)
+        lines = [item.text for item in items]
+        if shown.newest_moment is not None and shown.is_needed_by(history):
+            time = iso_time(shown.newest_moment.time_ms)
+            lines.append(f"the newest moment, {time}, which is older than some of these deletions")
+        if rest_count := len(found) - len(items):
+            node_id = self._archive.settings.node_id
+            lines.append(f"(broker {node_id} has {rest_count:,} more, which only the next run shows and gives up)")
+        return lines, shown
+
+    async def free(self, shown: Shown | None, *, spares_moment: bool = False) -> list[str]:
+        """Give up what a preview has shown, or else all that one would show now. Return the lines.
+
+        With `spares_moment`, all that the newest moment needs stays. The first broker that gets
+        the order gives up the old moments, because it deletes records of theirs.
+        """
+        items, _ = await self._items(shown, spares_moment=spares_moment)
+        await self._replicas.checkpoint_log_starts()
+        for item in items:
+            await self._give_up(item)
+        return [item.text for item in items]
+
+    async def free_moments(self, shown: Shown | None) -> list[str]:
+        """Give up only the old moments."""
+        items, _ = await self._old_moments(shown)
+        for item in items:
+            await self._give_up(item)
+        return []
+
+    # --- Finding ---
+
+    async def _items(
+        self,
+        shown: Shown | None,
+        *,
+        spares_moment: bool = False,
+    ) -> tuple[list[_Item], History]:
+        """Return what to give up, and what the moments that stay need.
+
+        The moments come first, so that none is left whose records are gone, except the newest.
+        """
+        archive = self._archive
+        await self._require_own()
+        await archive.topic.sync()
+        items, history = await self._old_moments(shown)
+        if archive.claim.is_keeper:
+            topics = await self._deleted_topics(history if spares_moment else None)
+            items += [item for item in topics if shown is None or item.topic_id in shown.deletions]
+        listings = await list_copies(archive.store)
+        for partition in list(self._replicas.hosted()):
+            if (copy := self._copies.of(partition)) is not None:
+                led = copy.led
+                start_offset = led.partition.log.earliest_offset
+                if spares_moment:
+                    start_offset = history.needed_start(led.name, start_offset)
+                if shown is not None:
+                    start_offset = min(start_offset, shown.end_offsets.get(led.name, 0))
+                items += self._deleted_segments(led, start_offset)
+                listing = listings.get(led.name, {})
+                # Without its head, nothing tells which pieces of a copy are needed. All stay.
+                with suppress(ObjectDamaged, ObjectMissing):
+                    items += await self._old_pieces(led, listing, history, start_offset, shown)
+            await asyncio.sleep(0)
+        return items, history
+
+    async def _old_moments(self, shown: Shown | None) -> tuple[list[_Item], History]:
+        """Return the moments to give up, and what the others need.
+
+        The moments stay from the first one on that needs nothing of the preview, so that a later
+        mistake can still be undone. If there is none, only the newest one that can be read stays.
+        """
+        moments = await list_moments(self._archive.store)
+        history = History(self._archive.store, self._metadata)
+        if shown is not None:
+            for place, moment_id in enumerate(moments):
+                if shown.newest_moment is None or moment_id >= shown.newest_moment:
+                    with suppress(ObjectDamaged, ObjectMissing):
+                        await history.begin_at(moment_id)
+                        if not shown.is_needed_by(history):
+                            return _giving_up(moments[:place]), history
+        for place in reversed(range(len(moments))):
+            with suppress(ObjectDamaged):
+                await history.begin_at(moments[place])
+                return _giving_up(moments[:place]), history
+        return [], history
+
+    async def _metadata_stamp(self) -> state.Stamp:
+        link = await self._archive.claim.own_link(must_be_witnessed=False)
+        return state.Stamp(link.generation, link.number, self._metadata.image.offset)
+
+    async def _deleted_topics(self, spared: History | None) -> list[_Item]:
+        """Find the deleted topics, except those that `spared` needs.
+
+        A note goes last. A restore would take the objects that are left without it for a new topic.
+        """
+        store, image = self._archive.store, self._metadata.image
+        notes = await note_keys(store)
+        # A topic that was deleted while the store was full has no note yet.
+        deletions = dict.fromkeys(image.deletions, await self._metadata_stamp())
+        for topic_id, own_keys in notes.items():
+            if (deletion := await self._noted_deletion(own_keys[0])) is not None:
+                deletions[topic_id] = deletion
+        keys: dict[tuple[TopicName, TopicId], list[str]] = defaultdict(list)
+        sizes: dict[TopicId, int] = defaultdict(int)
+        count = 0
+        async for stored in store.list(""):
+            if (topic := topic_of(stored.key.removeprefix(COPIES))) is not None:
+                _, topic_id = topic
+                if topic_id in deletions and topic_id not in image.topic_names:
+                    keys[topic].append(stored.key)
+                    sizes[topic_id] += stored.size_bytes
+            count += 1
+            if count % KEYS_PER_SLICE == 0:
+                await asyncio.sleep(0)
+        return [
+            _Item(
+                text=f"the deleted topic {name} ({size_text(sizes[topic_id])})",
+                keys=keys[name, topic_id],
+                later_keys=notes.get(topic_id, []),
+                topic_id=topic_id,
+                deletion=deletions[topic_id],
+            )
+            for name, topic_id in sorted(keys)
+            if spared is None or not spared.needs_topic(deletions[topic_id])
+        ]
+
+    async def _noted_deletion(self, note_key: str) -> state.Stamp | None:
+        """Return None for a topic that is only missing, as after a partial restore. It stays."""
+        try:
+            head = (await read_note(self._archive.store, note_key)).head
+        except (ObjectDamaged, ObjectMissing):
+            return None
+        return head.stamp if head.is_deleted else None
+
+    def _deleted_segments(self, led: Led, start_offset: Offset) -> list[_Item]:
+        finished = self._archive.topic.catalog.of(led.name).finished
+        early = takewhile(lambda segment: segment.start_offset < start_offset, finished)
+        segments = [segment for segment in early if segment.end_offset <= start_offset]
+        if not segments:
+            return []
+        size = size_text(sum(segment.size_bytes for segment in segments))
+        end_offset = max(segment.end_offset for segment in segments)
+        offsets = f"{segments[0].start_offset} to {end_offset - 1}"
+        text = f"the deleted records of {led.name}, offsets {offsets} ({size})"
+        is_allowed = partial(_is_sure, led)
+        return [_Item(text=text, name=led.name, segments=segments, end_offset=end_offset, is_allowed=is_allowed)]
+
+    async def _old_pieces(
+        self,
+        led: Led,
+        listing: Listing,
+        history: History,
+        start_offset: Offset,
+        shown: Shown | None,
+    ) -> list[_Item]:
+        """Find the objects of a copy that only old moments need, and the pieces with only deleted records."""
+        stamps = head_stamps(listing)
+        if not stamps:
+            return []
+        # A broker that has started on a full store has not read its head yet.
+        kept = newest = led.head or await get_head(self._archive.store, led.name, stamps[0])
+        needless: set[Stamp] = set()
+        pieces = list(newest.pieces)
+        if (first_head := history.first_needed_head(led.name, newest.stamp)) is not None:
+            if first_head != newest.stamp:
+                kept = await get_head(self._archive.store, led.name, first_head)
+            named = {*kept.named(), *newest.named()}
+            needless = {stamp for stamp, _ in listing if stamp < first_head} - named
+            pieces += kept.pieces
+        else:
+            # All heads stay, and only the older ones name the records that were deleted earlier.
+            pieces += await self._pieces_of(led, [each for each in stamps if each < newest.stamp])
+        deleted = [piece for piece in pieces if piece.end_offset <= start_offset]
+        needless |= {piece.stamp for piece in deleted}
+        if shown is not None:
+            needless &= shown.stamps.get(led.name, set())
+        objects = [(stamp, suffix) for stamp, suffix in sorted(listing) if stamp in needless]
+        if not objects:
+            return []
+        size = size_text(sum(listing[each] for each in objects))
+        heads = [copy_key(led.name, stamp) + suffix for stamp, suffix in objects if suffix == HEAD]
+        rest = [copy_key(led.name, stamp) + suffix for stamp, suffix in objects if suffix != HEAD]
+        text = f"the deleted and replaced records of {led.name} ({size})"
+        return [
+            _Item(
+                text=text,
+                keys=heads,
+                later_keys=rest,
+                name=led.name,
+                stamps=needless,
+                end_offset=max((piece.end_offset for piece in deleted), default=0),
+                is_allowed=partial(_is_sure, led),
+            )
+        ]
+
+    async def _pieces_of(self, led: Led, stamps: Sequence[Stamp]) -> set[Piece]:
+        """Return the pieces of those heads that can be read."""
+        pieces: set[Piece] = set()
+        for stamp in stamps:
+            with suppress(ObjectDamaged, ObjectMissing):
+                pieces.update((await get_head(self._archive.store, led.name, stamp)).pieces)
+        return pieces
+
+    # --- Deleting ---
+
+    async def _require_own(self) -> None:
+        """A full store takes no renewal of the claim, so this does not wait for one."""
+        if self._archive.settings.archive_read_only:
+            raise StoreError("archive.read.only is set")
+        await self._archive.claim.own_link(must_be_witnessed=False)
+
+    async def _require_allowed(self, item: _Item) -> None:
+        await self._require_own()
+        if not item.is_allowed():
+            raise StoreError("a partition has got another leader meanwhile: try again")
+
+    async def _give_up(self, item: _Item) -> None:
+        archive, name = self._archive, item.name
+        for keys in (item.keys, item.later_keys):
+            for start in range(0, len(keys), KEYS_PER_STEP):
+                await self._require_allowed(item)
+                await archive.store.delete(keys[start : start + KEYS_PER_STEP])
+        for start in range(0, len(item.segments), SEGMENTS_PER_STEP):
+            assert name is not None
+            some = item.segments[start : start + SEGMENTS_PER_STEP]
+            await self._require_allowed(item)
+            started = partial(
+                records.updated,
+                state=SegmentState.DELETE_STARTED,
+                broker_id=archive.settings.node_id,
+                now_ms=archive.clock.wall_ms(),
+            )
+            await archive.topic.append(name, [started(name, segment) for segment in some])
+            await archive.delete_segments([key_of(name, segment) for segment in some])
+            await self._require_own()  # A drive that is not mounted has no objects either.
+            await self._removals.forget(name, some)
+
+
+def _fitting(items: list[_Item]) -> list[_Item]:
+    """Return as many items as one preview can show."""
+    size_bytes = 0
+    for count, item in enumerate(items):
+        size_bytes += len(item.text) + len('"",')
+        if size_bytes > PREVIEW_BYTES_MAX:
+            return items[:count]
+    return items
+
+
+def _is_sure(led: Led) -> bool:
+    return led.is_sure
+
+
+def _giving_up(old: Sequence[MomentId]) -> list[_Item]:
+    if not old:
+        return []
+    times = f"from {iso_time(old[0].time_ms)} to {iso_time(old[-1].time_ms)}"
+    return [_Item(text=f"{counted(len(old), 'moment')} {times}", keys=[each.key for each in old])]

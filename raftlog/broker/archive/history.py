@@ -1,0 +1,97 @@
+"""What the moments in the archive still need. Each deletion from the archive asks here first.
+
+Start offsets and the stamps of heads only grow. So if all from the oldest moment on is kept, each
+later moment has what it needs. In doubt a broker keeps too much: if it has not yet learned that the
+oldest moment was given up, if it knows no moment, or if a partition is newer than that moment.
+
+`--free` follows the same rule, with one exception for a full store: see `freeing.py`.
+"""
+
+from __future__ import annotations
+
+from raftlog.broker.cluster.metadata import MetadataFollower
+from raftlog.core.archive import state
+from raftlog.core.archive.backups import Stamp
+from raftlog.core.archive.moments import Cut, MomentId, has_moments
+from raftlog.core.archive.segments import RemoteName
+from raftlog.environment import ObjectStore
+from raftlog.ids import Offset, TopicId
+from raftlog.storage.archive.archived_moments import read_moment
+
+
+class History:
+    """`oldest` is the oldest moment that is kept, and `newest` the last one of which the keeper has told this broker."""
+
+    def __init__(self, store: ObjectStore, metadata: MetadataFollower) -> None:
+        self.oldest: MomentId | None = None
+        self.newest: MomentId | None = None
+        self.holder = ""  # On the keeper: what holds the next moment back.
+        self._store = store
+        self._metadata = metadata
+        self._is_on = False
+        self._checked_offset: Offset | None = None  # Of the image that `_is_on` is from.
+        self._metadata_offset: Offset = 0  # Of the oldest moment.
+        self._cuts: dict[tuple[TopicId, int], Cut] = {}
+
+    @property
+    def is_on(self) -> bool:
+        """False while a broker of an earlier release is registered. Then there are no moments, and nothing is kept for them."""
+        image = self._metadata.image
+        if self._checked_offset != image.offset:  # It is asked for each partition.
+            self._checked_offset, self._is_on = image.offset, has_moments(image)
+        return self._is_on
+
+    async def begin_at(self, oldest: MomentId) -> None:
+        """Keep only what this moment and the later ones need. Raises StoreError."""
+        if oldest != self.oldest:
+            moment = await read_moment(self._store, oldest)
+            self.oldest = oldest
+            self._metadata_offset = moment.metadata_offset
+            self._cuts = moment.cuts_by_partition()
+
+    def _cut(self, name: RemoteName) -> Cut | None:
+        return self._cuts.get((name.topic_id, name.partition))
+
+    def has_cut(self, name: RemoteName) -> bool:
+        """Return True if the oldest moment has a partition."""
+        return self._cut(name) is not None
+
+    def needed_start(self, name: RemoteName, start_offset: Offset) -> Offset:
+        """Return the first offset that is needed of a log that now begins at `start_offset`."""
+        if not self.is_on:
+            return start_offset
+        cut = self._cut(name)
+        return 0 if cut is None else min(start_offset, cut.start_offset)
+
+    def needs_segments(self, untiered_from: MomentId | None) -> bool:
+        """Return True if a moment may need the segments of a partition. It is not tiered in any moment from `untiered_from` on."""
+        if not self.is_on:
+            return False
+        return untiered_from is None or self.oldest is None or self.oldest < untiered_from
+
+    def first_needed_head(self, name: RemoteName, newest: Stamp) -> Stamp | None:
+        """Return the head from which on all heads of a copy are needed. None: all that there are."""
+        if not self.is_on:
+            return newest
+        cut = self._cut(name)
+        return None if cut is None or cut.head is None else min(cut.head, newest)
+
+    def needs_copy(self, name: RemoteName, newest: Stamp | None) -> bool:
+        """Return True if a moment may need the copy of a partition that is no longer copied.
+
+        If `newest` was written after the oldest moment, a later moment may rely on it.
+        """
+        cut = self._cut(name)
+        return self.is_on and (cut is None or cut.is_copied or cut.head != newest)
+
+    def needs_topic(self, deletion: state.Stamp) -> bool:
+        """Return True if a moment may be from before the deletion of a topic."""
+        return self.begins_before(deletion)
+
+    def begins_before(self, stamp: state.Stamp) -> bool:
+        """Return True if a moment may have older metadata than this stamp names."""
+        if not self.is_on:
+            return False
+        if self.oldest is None:
+            return True
+        return (self.oldest.generation, self._metadata_offset) < (stamp.generation, stamp.offset)

@@ -1,0 +1,67 @@
+"""Remembers what the previews of `--free` have shown, so that an order gives up nothing else."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import Final
+
+from raftlog.broker.archive.history import History
+from raftlog.core.archive import state
+from raftlog.core.archive.backups import Stamp
+from raftlog.core.archive.moments import MomentId
+from raftlog.core.archive.segments import RemoteName
+from raftlog.errors import InvalidRequest
+from raftlog.ids import Offset, TopicId
+
+PREVIEWS_MAX: Final = 8  # A broker forgets the oldest one.
+
+
+@dataclass(kw_only=True)
+class Shown:
+    """What one broker has offered to give up, besides the moments before `newest_moment`."""
+
+    newest_moment: MomentId | None
+    metadata_stamp: state.Stamp  # The broker's metadata had this stamp at the preview.
+    deletions: dict[TopicId, state.Stamp] = field(default_factory=dict)
+    end_offsets: dict[RemoteName, Offset] = field(default_factory=dict)  # The deleted records end here.
+    stamps: dict[RemoteName, set[Stamp]] = field(default_factory=dict)  # These are objects of copies.
+
+    def add_records(self, name: RemoteName, end_offset: Offset) -> None:
+        self.end_offsets[name] = max(end_offset, self.end_offsets.get(name, 0))
+
+    def is_needed_by(self, history: History) -> bool:
+        """Return True if one of its moments may have some of these topics or records.
+
+        `stamps` need no check. The deleted pieces among them lie below `end_offsets`, and the
+        others were needless for `newest_moment`, and so are for each later moment.
+        """
+        if any(history.needs_topic(deletion) for deletion in self.deletions.values()):
+            return True
+        # A partition that a moment after the preview lacks was deleted, so no later one has it.
+        may_get_partitions = history.begins_before(self.metadata_stamp)
+        return any(
+            history.needed_start(name, end_offset) < end_offset
+            for name, end_offset in self.end_offsets.items()
+            if may_get_partitions or history.has_cut(name)
+        )
+
+
+class Previews:
+    def __init__(self) -> None:
+        self._shown: dict[str, Shown] = {}
+        self._count = 0
+
+    def add(self, shown: Shown, *, now_ms: int) -> str:
+        """Return the id of a new preview. The time sets it apart from those before a restart."""
+        self._count += 1
+        preview_id = f"{now_ms}-{self._count}"
+        self._shown[preview_id] = shown
+        if len(self._shown) > PREVIEWS_MAX:
+            del self._shown[next(iter(self._shown))]
+        return preview_id
+
+    def get(self, preview_id: str) -> Shown:
+        """Raises InvalidRequest."""
+        if preview_id not in self._shown:
+            raise InvalidRequest("This broker no longer knows what it has offered to give up. Run the command again.")
+        return self._shown[preview_id]

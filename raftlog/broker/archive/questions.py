@@ -1,0 +1,82 @@
+"""Answers the commands' questions that need the store. See `protocol/archive_questions.py`.
+
+The store may be slow or hang, so the work runs in the background, and the client asks until it is done.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Final, TypeAlias
+
+from raftlog.background import BackgroundTasks
+from raftlog.broker.archive.archive import Archive
+from raftlog.errors import RaftlogError
+from raftlog.protocol.archive_questions import Answer
+
+WAIT_MS: Final = 500  # A request waits this long for its answer.
+KEPT_MS: Final = 2000  # An answer that nobody has fetched within this time is out of date.
+
+Work: TypeAlias = Callable[[], Awaitable[Answer | Sequence[str]]]
+"""Returns an answer, or only its lines. Raises RaftlogError."""
+
+
+@dataclass(slots=True)
+class _Asked:
+    answer: Answer = field(default_factory=lambda: Answer(is_pending=True))
+    is_done: asyncio.Event = field(default_factory=asyncio.Event)
+    done_ms: int = 0  # By the monotonic clock.
+
+
+class Questions:
+    """Each question is worked on once at a time, however many clients ask it."""
+
+    def __init__(self, archive: Archive, background: BackgroundTasks) -> None:
+        self._archive = archive
+        self._background = background
+        self._asked: dict[str, _Asked] = {}
+
+    def begin(self, question: str, work: Work) -> None:
+        """Begin the work, unless it is under way or has just ended."""
+        asked = self._asked.get(question)
+        if asked is None or self._is_outdated(asked):
+            asked = self._asked[question] = _Asked()
+            self._background.spawn(self._do(question, asked, work), name=question)
+
+    def begin_again(self, question: str, work: Work) -> bool:
+        """Begin work that changes something. Return False if earlier work is still under way."""
+        asked = self._asked.get(question)
+        if asked is not None and not asked.is_done.is_set():
+            return False
+        self._asked.pop(question, None)
+        self.begin(question, work)
+        return True
+
+    async def answer(self, question: str) -> Answer:
+        """Wait a little for the result of the work that has begun."""
+        asked = self._asked.get(question)
+        if asked is None:
+            return Answer(error="the broker knows no result. It may have been restarted")
+        with suppress(TimeoutError):
+            async with asyncio.timeout(WAIT_MS / 1000):
+                await asked.is_done.wait()
+        if asked.is_done.is_set() and self._asked.get(question) is asked:
+            del self._asked[question]
+        return asked.answer
+
+    def _is_outdated(self, asked: _Asked) -> bool:
+        age_ms = self._archive.clock.monotonic_ms() - asked.done_ms
+        return asked.is_done.is_set() and age_ms > KEPT_MS
+
+    async def _do(self, question: str, asked: _Asked, work: Work) -> None:
+        try:
+            result = await work()
+            asked.answer = result if isinstance(result, Answer) else Answer(lines=tuple(result))
+        except RaftlogError as error:
+            asked.answer = Answer(error=str(error))
+        except Exception as error:
+            asked.answer = Answer(error=self._archive.unexpected.note(question, error))
+        asked.done_ms = self._archive.clock.monotonic_ms()
+        asked.is_done.set()

@@ -1,0 +1,351 @@
+"""The keeper records the moments that a restore can return to, and gives up those that are older than `archive.history.ms`.
+
+Brokers share no instant, and their clocks may differ. So a moment is an order of steps, each of which ends on all brokers before the next:
+
+1. PAUSE: transactions can't commit, for some milliseconds. Now each has its commit markers in all
+   its partitions, or in none. Aborts need no pause, because a restore aborts all that is open.
+2. REFERENCES: the brokers note what refers to records or removes them: the start offsets, and the
+   ends of the groups' logs. Then the keeper notes the metadata, which has the deletions of topics.
+3. RECORDS: the brokers note the ends of the other logs. A program writes its output before it
+   commits an offset or deletes its input, so these have the output for all that step 2 has.
+4. RESUME: they note the ends of the schemas, which those records use. Transactions commit again.
+5. COLLECT: they upload the records. Only then is the moment written.
+
+A new keeper records a moment at once. After that, one is due when a change has waited for most of
+`archive.interval.ms`, or sooner if a stopping broker or `raftlog cluster archive` asks for it.
+If a step fails, the moment is given up, and another one begins.
+
+The keeper works in rounds, called looks: it gives up old moments, asks the brokers what has
+changed, and records a moment if one is due. `cuts.py` has the brokers' side.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Final
+
+from raftlog.broker.archive.archive import Archive
+from raftlog.broker.archive.archive_coordinator import Keeper
+from raftlog.broker.archive.claim import keeper_of
+from raftlog.broker.archive.cuts import Cuts, Obstacle
+from raftlog.broker.archive.partition_progress import is_excluded
+from raftlog.broker.cluster.broker_channels import BrokerChannels
+from raftlog.broker.cluster.metadata import MetadataFollower
+from raftlog.config.topic import TopicConfig
+from raftlog.core.archive.moment_steps import Answer, Question, Step
+from raftlog.core.archive.moments import Cut, Moment, MomentId, moments_before
+from raftlog.core.archive.owners import Link
+from raftlog.core.archive.state import encode_state
+from raftlog.core.metadata.image import MetadataImage
+from raftlog.core.metadata.records import RESOURCE_BROKER
+from raftlog.errors import ApiError, ObjectDamaged, ObjectMissing, RaftlogError, StoreError, error_for
+from raftlog.ids import NO_NODE, REMOTE_METADATA_TOPIC, NodeId, Offset, TopicId
+from raftlog.protocol.apis import ApiKey
+from raftlog.slices import in_slices
+from raftlog.storage.archive.archived_moments import KEYS_PER_REQUEST, list_moments, read_moment
+
+RECORDING: Final = "recording a moment in the archive"
+DUE_SHARE: Final = 0.65  # Of `archive.interval.ms`. It is a little less than records wait by themselves, so they are uploaded once.
+STEP_TIMEOUT_MS: Final = 5000
+COLLECT_MS_MIN: Final = 20  # Between two questions about the uploads. It grows to the usual pause.
+PARTITIONS_PER_SLICE: Final = 1000
+
+logger = logging.getLogger("raftlog.broker.tiering.recorder")  # Operators set its level by this name.
+
+
+class Recorder:
+    """Each broker has one, which records only while that broker is the keeper."""
+
+    def __init__(self, archive: Archive, keeper: Keeper, cuts: Cuts, metadata: MetadataFollower, channels: BrokerChannels) -> None:
+        self._archive = archive
+        self._keeper = keeper
+        self._cuts = cuts
+        self._metadata = metadata
+        self._channels = channels
+        self._moments: list[MomentId] = []  # Those in the store, the oldest first.
+        self._listed_ms: int | None = None
+        self._damaged: set[MomentId] = set()
+        self._recorded: tuple[int, Offset] | None = None  # The generation and the metadata offset of this keeper's last moment.
+        self._recorded_id: MomentId | None = None  # The name of that moment.
+        self._unchanged_ms = 0  # The last monotonic time at which that moment had the metadata.
+        self._requested = asyncio.Event()
+        # The looks are numbered, so that a request can wait for one that has begun after it.
+        self._begun_number = self._ended_number = self._succeeded_number = 0
+        self._obstacle = ""  # Why the last look has failed.
+
+    async def answer(self, question: Question) -> Answer:
+        """Answer another broker, or this one."""
+        if question.step not in (Step.REQUEST, Step.OUTCOME):
+            return await self._cuts.answer(question)
+        if not self._is_active():
+            return Answer(obstacle=f"broker {self._archive.settings.node_id} records no moments")
+        if question.step is Step.REQUEST:
+            self.request()
+            return Answer(look_number=self._begun_number + 1)
+        if self._ended_number < question.look_number:
+            return Answer(holder="the keeper is still at work")
+        return Answer(obstacle=self._obstacle if self._succeeded_number < question.look_number else "")
+
+    def request(self) -> None:
+        """If this broker is the keeper, record a moment as soon as anything has changed."""
+        if self._is_active():
+            self._requested.set()
+
+    async def record_now(self) -> None:
+        """Return when a moment has all that was committed on any broker before this call. It has no time limit. Raises Obstacle."""
+        keeper_id = keeper_of(self._metadata.image)
+        look_number = (await self._ask(keeper_id, Question(Step.REQUEST))).look_number
+        while (await self._ask(keeper_id, Question(Step.OUTCOME, look_number=look_number))).holder:  # noqa: ASYNC110 - Only asking tells.
+            await asyncio.sleep(COLLECT_MS_MIN / 1000)
+
+    def behind_ms(self) -> int:
+        """On the keeper, return for how long changes of the metadata have waited for a moment."""
+        now_ms = self._archive.clock.monotonic_ms()
+        if self._is_active() and not self._has_metadata():
+            return max(1, now_ms - self._unchanged_ms)
+        self._unchanged_ms = now_ms
+        return 0
+
+    def _is_active(self) -> bool:
+        return self._keeper.is_active and self._archive.history.is_on
+
+    def _has_metadata(self) -> bool:
+        """Return True if this keeper's last moment has each change of the metadata that matters."""
+        if self._recorded is None:
+            return False
+        generation, offset = self._recorded
+        return generation == self._archive.claim.generation and offset >= self._keeper.urgent_offset
+
+    async def run(self) -> None:
+        archive, failure_count = self._archive, 0
+        self._unchanged_ms = archive.clock.monotonic_ms()
+        while True:
+            self._begun_number += 1
+            try:
+                if self._is_active():
+                    await self._look()
+                    self._succeeded_number = self._begun_number
+                else:
+                    self._recorded = self._listed_ms = None
+                    self._requested.clear()  # Otherwise the pause below would end at once, for ever.
+                    self._unchanged_ms = archive.clock.monotonic_ms()
+                archive.history.holder, failure_count = "", 0
+            except (Obstacle, StoreError) as error:
+                failure_count += 1
+                self._listed_ms = None  # The moment may have been written, or the owner of a full store may give up old ones.
+                self._obstacle = str(error)
+                self._held_back(self._obstacle)
+            self._ended_number = self._begun_number
+            pause_ms = max(archive.look_ms, archive.retry_ms(failure_count) - archive.clock.monotonic_ms())
+            with suppress(TimeoutError):
+                async with asyncio.timeout(pause_ms / 1000):
+                    await self._requested.wait()
+
+    def _held_back(self, reason: str) -> None:
+        if reason != self._archive.history.holder:
+            logger.debug("the next moment of the archive is held back: %s", reason)
+        self._archive.history.holder = reason
+
+    async def _look(self) -> None:
+        """Give up old moments, and record one if it is due. Raises Obstacle, StoreError."""
+        archive = self._archive
+        is_requested = self._requested.is_set()
+        self._requested.clear()
+        await self._give_up_old()
+        if self._recorded is not None and await self._is_last_lost(reads=is_requested):
+            self._recorded = None
+        waiting_ms = max(self.behind_ms(), await self._tell_brokers())
+        is_first = self._recorded is None or self._recorded[0] != archive.claim.generation
+        is_due = waiting_ms >= DUE_SHARE * archive.settings.archive_interval_ms
+        if is_first or is_due or (is_requested and waiting_ms):
+            await self._record()
+            await self._give_up_old()
+            await self._tell_brokers()
+
+    async def _is_last_lost(self, *, reads: bool) -> bool:
+        """Return True if the store has lost this keeper's last moment. An idle cluster would never replace it."""
+        if self._recorded_id is None or self._recorded_id not in self._moments:
+            return True
+        try:
+            if reads:  # Otherwise an idle cluster would send more requests.
+                await read_moment(self._archive.store, self._recorded_id)
+        except (ObjectMissing, ObjectDamaged):
+            return True
+        return False
+
+    # --- Old moments ---
+
+    async def _give_up_old(self) -> None:
+        """Delete the expired moments. Only then may the brokers delete what those have needed."""
+        archive, clock = self._archive, self._archive.clock
+        if self._listed_ms is None or clock.monotonic_ms() - self._listed_ms >= archive.settings.archive_interval_ms:
+            self._moments = await list_moments(archive.store)
+            self._listed_ms = clock.monotonic_ms()
+        history_ms = archive.settings.archive_history_ms
+        before_ms = clock.trusted_wall_ms() - history_ms
+        old = moments_before(self._moments, before_ms, now_ms=clock.wall_ms()) if history_ms else self._moments[:-1]
+        if old := old[:KEYS_PER_REQUEST]:
+            await archive.claim.confirm()
+            await archive.store.delete([moment_id.key for moment_id in old])
+            del self._moments[: len(old)]
+        await self._protect_from_oldest()
+
+    async def _protect_from_oldest(self) -> None:
+        """Tell `History` the oldest moment that can be read. In doubt, it keeps an earlier one."""
+        archive = self._archive
+        self._damaged.intersection_update(self._moments)
+        for oldest in (each for each in self._moments if each not in self._damaged):
+            try:
+                await archive.history.begin_at(oldest)
+                return
+            except ObjectMissing:
+                self._listed_ms = None
+                return
+            except ObjectDamaged:
+                await self._confirm_damage(oldest)
+                if oldest not in self._damaged:
+                    return
+
+    async def _confirm_damage(self, moment_id: MomentId) -> None:
+        """Read a moment again, because it may have been damaged on its way. Nothing is kept for one that no restore can read."""
+        try:
+            await self._archive.history.begin_at(moment_id)
+        except ObjectDamaged as error:
+            logger.warning("%s. No restore can return to that moment", error)
+            self._damaged.add(moment_id)
+            if moment_id == self._moments[-1]:
+                self._recorded = None
+
+    async def _tell_brokers(self) -> int:
+        """Tell all brokers which moments there are. Return for how long their changes have waited."""
+        newest = self._moments[-1] if self._moments else None
+        answers = await self._ask_all(Question(Step.LOOK, newest, self._archive.history.oldest))
+        return max((answer.waiting_ms for answer in answers), default=0)
+
+    # --- Recording ---
+
+    async def _record(self) -> None:
+        archive = self._archive
+        link = await archive.claim.confirm()
+        await self._require_all(self._metadata.image, lambda _topic_id, _index, leader: leader != NO_NODE, "has no leader")
+        await self._keeper.write_changes()  # Otherwise its notes would be newer than this moment, and need another.
+        number = 1 + max((each.number for each in self._moments), default=0)
+        moment_id = MomentId(link.generation, number, archive.clock.wall_ms())
+        begun_ms = archive.clock.monotonic_ms()
+        try:
+            image = await self._cut(moment_id)
+            cuts = await self._collect(moment_id, image)
+        except Obstacle:
+            with suppress(Obstacle):
+                await self._ask_all(Question(Step.CANCEL, moment_id))
+            raise
+        await self._write(moment_id, link, image, cuts)
+        self._moments = sorted([*self._moments, moment_id])
+        self._recorded = (link.generation, image.offset)
+        self._recorded_id = moment_id
+        self._unchanged_ms = begun_ms
+
+    async def _cut(self, moment_id: MomentId) -> MetadataImage:
+        """Take the first four steps, and return the metadata of the moment."""
+        await self._ask_all(Question(Step.PAUSE, moment_id))
+        answers = await self._ask_all(Question(Step.REFERENCES, moment_id))
+        # The metadata must have each topic that any broker knows. It may hold a program's output.
+        known_offset = max(answer.metadata_offset for answer in answers)
+        try:
+            image = await self._metadata.wait_for(lambda image: image.offset >= known_offset, timeout_ms=STEP_TIMEOUT_MS)
+        except ApiError:
+            raise Obstacle("the keeper's metadata is out of date") from None
+        await self._ask_all(Question(Step.RECORDS, moment_id))
+        await self._ask_all(Question(Step.RESUME, moment_id))
+        return image
+
+    async def _collect(self, moment_id: MomentId, image: MetadataImage) -> list[Cut]:
+        """Wait until the archive has the records of all cuts."""
+        archive = self._archive
+        question = Question(Step.COLLECT, moment_id, metadata_offset=image.offset)
+        cuts: list[Cut] = []
+        pause_ms: float = COLLECT_MS_MIN
+        waiting = self._broker_ids()
+        while waiting:
+            await asyncio.sleep(pause_ms / 1000)
+            pause_ms = min(pause_ms * 1.25, archive.look_ms)
+            if not self._is_active():
+                raise Obstacle("another broker has become the keeper")
+            answers = dict(zip(waiting, await self._ask_all(question, waiting), strict=True))
+            cuts += (cut for answer in answers.values() for cut in answer.cuts)
+            waiting = [node_id for node_id, answer in answers.items() if answer.holder]
+            if waiting and pause_ms == archive.look_ms:
+                self._held_back(answers[waiting[0]].holder)
+        return cuts
+
+    async def _write(self, moment_id: MomentId, link: Link, image: MetadataImage, cuts: list[Cut]) -> None:
+        """Write the moment if it has exactly one cut for each archived partition of its metadata.
+
+        A partition whose leader has changed during the steps may have two cuts, or none.
+        """
+        archive = self._archive
+        found = {(cut.topic_id, cut.partition) for cut in cuts}
+        if len(found) < len(cuts):
+            raise Obstacle("a partition has got another leader")
+        await self._require_all(image, lambda topic_id, index, _: (topic_id, index) in found, "has got another leader")
+        await self._keeper.write_changes()  # With the notes of the topics that were deleted before the moment.
+        state = await in_slices(encode_state(self._keeper.head_of(image, link), image))
+        moment = Moment(id=moment_id, metadata_offset=image.offset, state=state, cuts=cuts)
+        if (await archive.claim.confirm()).generation != link.generation:
+            raise Obstacle("the archive was claimed again")
+        await archive.put_checked(moment_id.key, moment.encode())
+
+    async def _require_all(self, image: MetadataImage, is_fine: Callable[[TopicId, int, NodeId], bool], otherwise: str) -> None:
+        """Raise Obstacle unless `is_fine` accepts the topic id, the index and the leader of each partition that is archived."""
+        settings, count = self._archive.settings, 0
+        for name, topic in image.topics.items():
+            for index, partition in topic.partitions.items():
+                if name != REMOTE_METADATA_TOPIC and not is_fine(topic.topic_id, index, partition.leader):
+                    is_tiered = TopicConfig.resolve(settings, image.topic_configs(name)).remote_storage_enable
+                    if is_tiered or not is_excluded(name, settings):
+                        raise Obstacle(f"{name}-{index} {otherwise}")
+                count += 1
+                if count % PARTITIONS_PER_SLICE == 0:
+                    await asyncio.sleep(0)
+
+    # --- Asking ---
+
+    def _broker_ids(self) -> list[NodeId]:
+        """Return the brokers that take part. A fenced one leads no partition."""
+        own_id = self._archive.settings.node_id
+        brokers = self._metadata.image.brokers
+        return sorted(node_id for node_id, broker in brokers.items() if node_id == own_id or not broker.fenced)
+
+    async def _ask_all(self, question: Question, node_ids: list[NodeId] | None = None) -> list[Answer]:
+        """Return when all brokers have answered. Raises Obstacle."""
+        asked: list[Awaitable[Answer]] = [self._ask(node_id, question) for node_id in node_ids or self._broker_ids()]
+        answers = []
+        for result in await asyncio.gather(*asked, return_exceptions=True):
+            if isinstance(result, BaseException):
+                raise result
+            answers.append(result)
+        return answers
+
+    async def _ask(self, node_id: NodeId, question: Question) -> Answer:
+        """Raises Obstacle."""
+        if node_id == self._archive.settings.node_id:
+            answer = await self.answer(question)
+        else:
+            try:
+                answer = await self._ask_other(node_id, question)
+            except (RaftlogError, ValueError) as error:
+                raise Obstacle(f"broker {node_id} does not answer: {error}") from None
+        if answer.obstacle:
+            raise Obstacle(answer.obstacle)
+        return answer
+
+    async def _ask_other(self, node_id: NodeId, question: Question) -> Answer:
+        resource = {"resource_type": RESOURCE_BROKER, "resource_name": str(node_id), "configuration_keys": [question.encode()]}
+        response = await self._channels.request(node_id, ApiKey.DESCRIBE_CONFIGS, {"resources": [resource]}, timeout_ms=STEP_TIMEOUT_MS)
+        (result,) = response.results
+        if result.error_code:
+            raise error_for(result.error_code)
+        return Answer.decode(config.value for config in result.configs)

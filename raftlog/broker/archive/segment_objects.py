@@ -1,0 +1,230 @@
+"""Reads the objects of remote segments: checked against their manifests, cached, and ahead of consumers."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import contextmanager, suppress
+from functools import partial
+from typing import Final, NamedTuple
+
+from msgspec.structs import astuple
+
+from raftlog.background import OccasionalWork
+from raftlog.broker.archive.archive import Archive
+from raftlog.broker.archive.cache import Cache
+from raftlog.broker.archive.successors import replace_by_merged
+from raftlog.broker.replication.partitions.archive_interface import READ_BYTES_MAX
+from raftlog.core.archive.objects import BLOCK_BYTES, INDEXES, LOG, MANIFEST, Indexes, Manifest, key_of
+from raftlog.core.archive.segments import RemoteName, RemoteSegment, SegmentState
+from raftlog.core.log.producers import ProducerStates
+from raftlog.environment import Buffer
+from raftlog.errors import CorruptMessage, ObjectDamaged, ObjectMissing, StoreError, UnsupportedForMessageFormat
+from raftlog.ids import Offset
+from raftlog.protocol.checksum import crc32c
+from raftlog.slices import Turns, in_slices
+from raftlog.storage.stores.limits import MANIFEST_BYTES_MAX
+
+READ_TIMEOUT_MS: Final = 60_000  # For one block. A store that hangs must not keep its loads for ever.
+BLOCKS_PER_TURN: Final = 4  # Many may arrive at once, and each is checked.
+WINDOW_BLOCKS: Final = 12  # So many blocks of one read are loaded at the same time.
+SEARCH_PAUSE_MS: Final = 30_000
+READING: Final = "reading from the archive"
+RECHECKING: Final = "checking whether the archive can be read again"
+
+
+class Source(NamedTuple):
+    """A remote segment, and the key of its objects."""
+
+    key: str
+    name: RemoteName
+    segment: RemoteSegment
+
+    @classmethod
+    def of(cls, name: RemoteName, segment: RemoteSegment) -> Source:
+        return cls(key_of(name, segment), name, segment)
+
+
+class RemoteFiles:
+    """Each coroutine raises StoreError, or ObjectDamaged.
+
+    Blocks have their own lane in the cache, because they wait for the quota of reads. Uploads and new followers need only the other objects.
+    """
+
+    def __init__(self, archive: Archive) -> None:
+        self._archive = archive
+        self.cache = Cache(archive.settings.archive_cache_bytes)
+        self._checksums = Turns(BLOCKS_PER_TURN)
+        self._large_read = asyncio.Lock()  # One at a time: each has a batch of any size in memory.
+        self._failed: tuple[Source, str, int] | None = None  # The segment, the suffix and the position of the last read, if it has failed.
+        self._following = asyncio.Lock()
+        self._searched: Source | None = None  # The last missing segment of a rehearsal.
+        self._search_ms = 0  # The monotonic time from which on the store is listed for it again.
+        self._rechecking = OccasionalWork(partial(archive.unexpected.lasting, self._recheck, RECHECKING), RECHECKING)
+
+    async def close(self) -> None:
+        await self._rechecking.close()
+        await self.cache.close()
+
+    async def manifest(self, source: Source) -> Manifest:
+        return await self.cache.get((source.key, MANIFEST), partial(self._load_manifest, source))
+
+    async def indexes(self, source: Source) -> Indexes:
+        return await self.cache.get((source.key, INDEXES), partial(self._load_indexes, source, await self.manifest(source)))
+
+    async def oldest_open(self, source: Source) -> Offset | None:
+        """Return where the oldest transaction begins that is open at the end of a segment, or None."""
+
+        async def load(indexes: Indexes) -> tuple[Offset | None, int]:
+            return (await self.producers(source, indexes)).transactions.oldest_start, 0
+
+        return await self.cache.get((source.key, "open"), partial(load, await self.indexes(source)))
+
+    async def producers(self, source: Source, indexes: Indexes) -> ProducerStates:
+        """Return the producers as of the end of a segment."""
+        with self.checking(source, INDEXES):
+            return await in_slices(ProducerStates.from_snapshot(indexes.producers, end_offset=source.segment.end_offset, now_ms=0))
+
+    async def read(self, source: Source, position: int, size_bytes: int) -> Buffer:
+        """Return bytes of the log, fewer at its end."""
+        end = min(position + size_bytes, source.segment.size_bytes)
+        if end - position <= READ_BYTES_MAX:
+            parts = [part async for part in self._parts(source, position, end)]
+            return parts[0] if len(parts) == 1 else b"".join(parts)
+        async with self._large_read:
+            content = bytearray()
+            async for part in self._parts(source, position, end):
+                self.cache.demote((source.key, (position + len(content)) // BLOCK_BYTES - 1))
+                content += part
+                await asyncio.sleep(0)
+            return content
+
+    async def _parts(self, source: Source, start: int, end: int) -> AsyncIterator[memoryview]:
+        numbers = range(start // BLOCK_BYTES, (end - 1) // BLOCK_BYTES + 1)
+        manifest = await self.manifest(source)
+        for number in numbers:
+            for later in range(number + 1, min(number + WINDOW_BLOCKS, numbers.stop)):
+                self.cache.prefetch((source.key, later), partial(self._load_block, source, manifest, later), lane=LOG)
+            block = await self.cache.get((source.key, number), partial(self._load_block, source, manifest, number), lane=LOG)
+            yield memoryview(block)[max(start - number * BLOCK_BYTES, 0) : end - number * BLOCK_BYTES]
+
+    async def uncached_blocks(self, source: Source) -> AsyncIterator[Buffer]:
+        """Yield the whole log as the store has it now. Consumers keep their place in the cache."""
+        manifest = await self.manifest(source)
+        for number in range((source.segment.size_bytes - 1) // BLOCK_BYTES + 1):
+            block, _ = await self._load_block(source, manifest, number)
+            yield block
+
+    def forget(self, source: Source) -> None:
+        """Let the next read get the manifest and the indexes from the store."""
+        for suffix in (MANIFEST, INDEXES):
+            self.cache.forget((source.key, suffix))
+
+    def read_ahead(self, source: Source, position: int, block_count: int) -> int:
+        """Begin to load blocks of the log from a position on. Return how many of them lie beyond its end."""
+        first = position // BLOCK_BYTES
+        self.cache.demote((source.key, first - 1))
+        numbers = range(first, min(first + block_count, (source.segment.size_bytes - 1) // BLOCK_BYTES + 1))
+        manifest = self.cache.peek((source.key, MANIFEST))
+        if manifest is None:
+            self.cache.prefetch((source.key, MANIFEST), partial(self._load_manifest, source))
+        else:
+            for number in numbers:
+                self.cache.prefetch((source.key, number), partial(self._load_block, source, manifest, number), lane=LOG)
+        return block_count - len(numbers)
+
+    @contextmanager
+    def checking(self, source: Source, suffix: str, *, block: int | None = None) -> Iterator[None]:
+        """Turn an error in the content of an object, or of one block, into ObjectDamaged. It is read again next time: it may be repaired."""
+        work = f"reading {source.key}{suffix}" + ("" if block is None else f" at byte {block * BLOCK_BYTES}")
+        try:
+            yield
+        except (ValueError, CorruptMessage, UnsupportedForMessageFormat) as error:
+            for key in (MANIFEST, INDEXES, *range(source.segment.size_bytes // BLOCK_BYTES + 1)) if block is None else (MANIFEST,):
+                self.cache.forget((source.key, key))
+            offsets = f"{source.segment.start_offset} to {source.segment.end_offset - 1}"
+            damage = f"{source.key}{suffix}, which has the offsets {offsets}, can't be used: {error}"
+            self._archive.failed(work, ObjectDamaged(damage))
+            raise ObjectDamaged(damage) from None
+        self._archive.succeeded(work)
+
+    async def _load_manifest(self, source: Source) -> tuple[Manifest, int]:
+        content = await self._get(source, MANIFEST, end=MANIFEST_BYTES_MAX)
+        with self.checking(source, MANIFEST):
+            manifest = Manifest.parse(content)
+            segment, blocks = manifest.described()[1], None if manifest.checksums is None else manifest.checksums.blocks
+            if (segment.id, segment.size_bytes) != (source.segment.id, source.segment.size_bytes):
+                raise ValueError("it describes another segment")
+            if blocks is not None and len(blocks) != (segment.size_bytes - 1) // BLOCK_BYTES + 1:
+                raise ValueError("it lacks checksums")
+        return manifest, 4 * len(content)
+
+    async def _load_indexes(self, source: Source, manifest: Manifest) -> tuple[Indexes, int]:
+        size_bytes = max((each.position + each.size for each in astuple(manifest.segment_indexes) if each), default=0)
+        content = await self._get(source, INDEXES, end=size_bytes + 1)  # With one more byte, a longer object fails its checksum.
+        with self.checking(source, INDEXES):
+            return Indexes.parse(manifest, content), len(content)
+
+    async def _load_block(self, source: Source, manifest: Manifest, number: int) -> tuple[Buffer, int]:
+        start, end = number * BLOCK_BYTES, min((number + 1) * BLOCK_BYTES, source.segment.size_bytes)
+        await self._archive.pace_fetch(end - start)
+        content = await self._get(source, LOG, start=start, end=end)
+        await self._checksums.wait()
+        with self.checking(source, LOG, block=number):
+            if len(content) != end - start:
+                raise ValueError(f"it is shorter than {source.segment.size_bytes} bytes")
+            if manifest.checksums is not None and crc32c(content) != manifest.checksums.blocks[number]:
+                raise ValueError(f"its bytes {start} to {end - 1} do not match their checksum")
+        return content, len(content)
+
+    async def _get(self, source: Source, suffix: str, *, start: int = 0, end: int) -> Buffer:
+        archive = self._archive
+        archive.fetches.count += 1
+        try:
+            content = await _in_time(partial(archive.store.get, source.key + suffix, start=start, end=end))
+        except StoreError as error:
+            if isinstance(error, ObjectMissing) and archive.settings.archive_read_only:
+                await self._follow_merge(source)
+            if self._is_needed(source):  # Otherwise the retention or a merge has deleted it during the read.
+                archive.fetches.error_count += 1
+                archive.failed(READING, error)
+                self._failed = (source, suffix, start)
+                self._rechecking.wake()
+            raise
+        self._failed = None
+        archive.succeeded(READING)
+        archive.fetches.size_bytes += len(content)
+        return content
+
+    async def _follow_merge(self, source: Source) -> None:
+        """The read still fails, but the consumer's next fetch finds the merged segment."""
+        async with self._following:
+            now_ms = self._archive.clock.monotonic_ms()
+            if not self._is_needed(source) or (self._searched == source and now_ms < self._search_ms):
+                return
+            self._searched, self._search_ms = source, now_ms + SEARCH_PAUSE_MS
+            await replace_by_merged(self._archive, source.name, source.segment)
+
+    def _is_needed(self, source: Source) -> bool:
+        return self._archive.topic.catalog.of(source.name).state_of(source.segment.id) is SegmentState.COPY_FINISHED
+
+    async def _recheck(self) -> None:
+        """End the problem of a failed read when it works again, or its segment is deleted. No consumer may ever try again."""
+        failure_count = 0
+        while (failed := self._failed) is not None:
+            (source, suffix, start), failure_count = failed, failure_count + 1
+            await self._archive.rest(failure_count)
+            with suppress(StoreError):
+                if self._is_needed(source):
+                    await _in_time(partial(self._archive.store.get, source.key + suffix, start=start, end=start + 1))
+                if self._failed is failed:
+                    self._failed = None
+                    self._archive.succeeded(READING)
+
+
+async def _in_time(get: Callable[[], Awaitable[Buffer]]) -> Buffer:
+    try:
+        async with asyncio.timeout(READ_TIMEOUT_MS / 1000):
+            return await get()
+    except TimeoutError:
+        raise StoreError(f"the archive did not answer within {READ_TIMEOUT_MS // 1000} s") from None

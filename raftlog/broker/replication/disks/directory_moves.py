@@ -1,0 +1,343 @@
+"""Moves replicas between the log directories of this broker. Source: KIP-113, KIP-858.
+
+A copy of the log, in a directory with the suffix `-future`, follows the log like a replica. Once it has everything, the controller
+hears of the new directory, and the copy takes the log's place. After a restart, the copy continues where it was.
+
+The copy also gets the producers whose records are gone already. A crash soon after the move forgets these; Kafka always does.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any, Final
+
+from raftlog.background import OccasionalWork
+from raftlog.broker.replication.disks.directory_assignments import DirectoryAssignments
+from raftlog.broker.replication.partitions.hosted import HostedPartitions
+from raftlog.broker.replication.partitions.partition import Partition
+from raftlog.core.replication.follower import truncation_offset
+from raftlog.core.replication.throttle import Throttle
+from raftlog.environment import Buffer, Clock
+from raftlog.errors import (
+    CorruptMessage,
+    ErrorCode,
+    FilesHeld,
+    InvalidReplicaAssignment,
+    KafkaStorageError,
+    OffsetOutOfRange,
+    RecordsDamaged,
+    StorageError,
+    error_for,
+)
+from raftlog.ids import METADATA_TOPIC, NO_LEADER_EPOCH, Offset, TopicPartition
+from raftlog.protocol.batches import parse_header
+from raftlog.storage.compaction.cleaner import LogCleaner
+from raftlog.storage.directories.directory import LogDirectory
+from raftlog.storage.log.log import Log
+from raftlog.storage.manager import LogManager
+
+COPY_BYTES_MAX: Final = 1024 * 1024  # Copied in one turn of the event loop, 1 ms.
+FLUSH_BYTES: Final = 64 * 1024 * 1024  # Brought to disk while copying, so that little is left at the end.
+HELD_PAUSE_MS: Final = 500  # Each attempt closes the copy's files, and a virus scanner then needs some time for them.
+PAUSE_MS: Final = 50  # Before the next look at a move that can't go on now.
+
+logger = logging.getLogger("raftlog.broker.replication.moves")  # Operators set its level by this name.
+
+
+@dataclass(eq=False)
+class _Move:
+    """One request. A move that is taken back and asked for again is another one."""
+
+    name: TopicPartition
+    target: LogDirectory
+    purge_count: int = 0  # The log had it when the copy began. A log is opened with 0.
+
+
+class DirectoryMoves(OccasionalWork):
+    """The moves of this broker, one after the other."""
+
+    def __init__(
+        self,
+        logs: LogManager,
+        hosted: HostedPartitions,
+        assignments: DirectoryAssignments,
+        cleaner: LogCleaner,
+        throttle: Throttle,
+        clock: Clock,
+        on_moved: Callable[[Partition], None],
+    ) -> None:
+        """`on_moved` is called when a partition has another log, of which more may have to be brought to disk."""
+        super().__init__(self._move_all, "moving replicas between log directories")
+        self._logs = logs
+        self._hosted = hosted
+        self._assignments = assignments
+        self._cleaner = cleaner
+        self._throttle = throttle
+        self._clock = clock
+        self._on_moved = on_moved
+        self._moves: dict[TopicPartition, _Move] = {}
+        self._running: _Move | None = None
+
+    def start(self) -> None:
+        """Continue the moves that were interrupted by the last stop."""
+        for directory in self._logs.online:
+            for name in list(directory.futures):
+                self._take_back(name)  # A crash has left copies in two directories.
+                self._moves[name] = _Move(name, directory)
+                log = self._logs.get(name)
+                if log is not None:
+                    log.is_copied = True
+        self.wake()
+
+    def move(self, name: TopicPartition, path: str) -> None:
+        """Move a replica to the log directory with this absolute path. A move to where it is ends another one.
+
+        Raises ApiError: LOG_DIR_NOT_FOUND, KAFKA_STORAGE_ERROR if one of the directories is offline, INVALID_TOPIC_EXCEPTION for the
+        metadata log, INVALID_REPLICA_ASSIGNMENT for a cordoned directory, REPLICA_NOT_AVAILABLE if this broker does not host it. It will
+        be created in that directory then.
+        """
+        if name.topic == METADATA_TOPIC:
+            raise error_for(ErrorCode.invalid_topic_exception, "the metadata log stays where it is")
+        target = self._logs.directory_at(path)
+        if target is None:
+            raise error_for(ErrorCode.log_dir_not_found, f"{path} is not in log.dirs")
+        if target.failure is not None or name in self._hosted.offline:
+            raise KafkaStorageError("the log directory is offline")
+        if target.is_cordoned:
+            raise InvalidReplicaAssignment(f"{path} is cordoned")
+        if name not in self._hosted.by_name:
+            self._logs.preferred[name] = target
+            raise error_for(ErrorCode.replica_not_available, f"{name} is not on this broker")
+        if name in self._moves and self._moves[name].target is target:
+            return
+        self._take_back(name)
+        if self._logs.directory_of(name) is not target:
+            logger.info("%s: moving to %s", name, target.path)
+            self._moves[name] = _Move(name, target)
+            self.wake()
+
+    def _take_back(self, name: TopicPartition) -> None:
+        """End the move of a replica, if there is one. The running one removes its copy itself: it may be using the files."""
+        move, running = self._moves.pop(name, None), self._running
+        if move is not None and (running is None or (running.name, running.target) != (name, move.target)):
+            self._drop_copy(move)
+
+    def _drop_copy(self, move: _Move) -> None:
+        move.target.drop_future(move.name)
+        log = self._logs.get(move.name)
+        if log is not None:
+            log.is_copied = False
+
+    async def _move_all(self) -> None:
+        while self._moves:
+            move = self._running = next(iter(self._moves.values()))
+            try:
+                await self._move(move)
+            except (_Ended, CorruptMessage) as end:
+                level = logging.ERROR if isinstance(end, CorruptMessage) else logging.INFO
+                logger.log(level, "%s: the move to %s has ended: %s", move.name, move.target.path, end)
+                self._drop_copy(move)
+                self._stays(move.name)
+            except (StorageError, KafkaStorageError) as error:
+                move.target.fail(error)
+                self._stays(move.name)
+            finally:
+                self._running = None
+            if self._moves.get(move.name) is move:
+                del self._moves[move.name]
+
+    def _stays(self, name: TopicPartition) -> None:
+        """Tell the controller that a replica is still where it was: it may have heard of the move."""
+        partition, source = self._hosted.by_name.get(name), self._logs.directory_of(name)
+        if partition is not None and source is not None:
+            self._assignments.submit((partition.topic_id, name.partition), source.id)
+
+    async def _move(self, move: _Move) -> None:
+        """Raises _Ended, CorruptMessage, and StorageError or KafkaStorageError if the target fails. Errors of the source fail the source."""
+        name, target = move.name, move.target
+        partition, source = self._hosted.by_name.get(name), self._logs.directory_of(name)
+        if partition is None or source is None or source is target:
+            raise _Ended("there is nothing to move")
+        log = partition.log
+        log.is_copied = True
+        try:
+            while self._cleaner.current is log:
+                await self._clock.sleep_ms(PAUSE_MS)
+            self._require(move, partition, log)
+            copy = await target.open_future(name, partition.topic_id, log.config)
+            while not self._logs.is_vacant(name):  # Only the directory in the metadata tells a start that the held log is out of date.
+                await self._clock.sleep_ms(HELD_PAUSE_MS)
+                self._require(move, partition, log)
+            await self._copy(move, partition, log, copy)
+            await copy.flush()
+            self._require(move, partition, log)
+            # From now on, the controller moves the leader if `target` fails. See also `ReplicaManager._directory_failed`.
+            self._assignments.submit((partition.topic_id, name.partition), target.id)
+            await self._assignments.settled()
+            await self._complete(move, partition, log, copy, source)
+            copy.take_over(log)
+            partition.log = copy
+            self._on_moved(partition)
+            await target.sync_names()
+        finally:
+            log.is_copied = False
+        logger.info("%s: moved from %s to %s", name, source.path, target.path)
+        try:
+            source.remove_left(name)
+        except KafkaStorageError as error:
+            source.fail(error)
+
+    async def _complete(self, move: _Move, partition: Partition, log: Log, copy: Log, source: LogDirectory) -> None:
+        """Copy the last records, and give the copy the log's name. While its files are held, the log stays in use."""
+        while True:
+            await self._copy(move, partition, log, copy)
+            while copy.settled_offset < log.settled_offset:  # With flush.messages, what was acknowledged must be on the new disk, too.
+                await copy.settle()
+                await self._copy(move, partition, log, copy)
+            copy.reconfigure(log.config)
+            copy.advance_log_start(log.earliest_offset)
+            with contextlib.suppress(FilesHeld):
+                move.target.complete_move(move.name, source)
+                return
+            await self._clock.sleep_ms(HELD_PAUSE_MS)
+
+    async def _copy(self, move: _Move, partition: Partition, log: Log, copy: Log) -> None:
+        """Return when `copy` has the whole log, without a pause after the last look at it."""
+        unflushed_bytes = 0
+        while True:
+            if (offset := _cut_offset(log, copy)) is not None:
+                await copy.prepare_cut(offset)
+            self._require(move, partition, log)
+            try:
+                if log.earliest_offset < log.log_start_offset and (
+                    copy.earliest_offset > log.earliest_offset or copy.log_start_offset != log.log_start_offset
+                ):
+                    await self._begin_after_tiered(log, copy)
+                    continue
+                _forget_replaced(move, log, copy)
+                _align(log, copy)
+            except FilesHeld:
+                await self._clock.sleep_ms(HELD_PAUSE_MS)
+                continue
+            if copy.log_end_offset == log.log_end_offset:
+                return
+            records = await self._read(log, max(copy.log_end_offset, log.log_start_offset))
+            self._require(move, partition, log)
+            if records is None:
+                continue
+            # The log may start within a batch. If it starts in a gap that compaction has left, the copy starts there as well.
+            first_offset = parse_header(records).base_offset
+            if first_offset < copy.log_start_offset == copy.log_end_offset:
+                copy.truncate_fully_and_start_at(first_offset)
+            copy.append_as_follower(records)
+            if copy.log_end_offset == log.log_end_offset:
+                return
+            unflushed_bytes += len(records)
+            if unflushed_bytes >= FLUSH_BYTES:
+                await copy.flush()
+                unflushed_bytes = 0
+            self._throttle.record(len(records), now_ms=self._clock.monotonic_ms())
+            while pause_ms := self._throttle.pause_ms(now_ms=self._clock.monotonic_ms()):
+                await self._clock.sleep_ms(min(pause_ms, PAUSE_MS))
+                self._require(move, partition, log)
+            await asyncio.sleep(0)
+
+    async def _begin_after_tiered(self, log: Log, copy: Log) -> None:
+        """Let the copy begin where the local records of a tiered log do, with the epochs and producers of the others. Raises FilesHeld, _Ended."""
+        changes, offset = log.segments.changes, log.log_start_offset
+        copy.require_free()
+        copy.truncate_fully_and_start_at(log.earliest_offset)
+        try:
+            snapshot = await log.snapshot_at(offset)
+        except KafkaStorageError as error:
+            self._logs.log_failed(log, error)
+            raise _Ended(str(error)) from error
+        if snapshot is None or not await copy.continue_at(offset, log.epochs.entries(), snapshot, is_wanted=lambda: changes == log.segments.changes):
+            raise FilesHeld(f"{log.topic_partition} has changed")
+
+    async def _read(self, log: Log, start_offset: Offset) -> Buffer | None:
+        """Return the next batches of the source, or None if it was cut meanwhile or is being repaired. Raises _Ended, CorruptMessage."""
+        changes = log.segments.changes
+        what: dict[str, Any] = {"size_bytes_max": COPY_BYTES_MAX, "end_offset": log.log_end_offset, "minimum_one_batch": True}
+        try:
+            # What was written just now is in memory. Without a pause, the copy catches up with any producer.
+            records = log.read(start_offset, **what)
+            if records is None:
+                records = await log.read_cold(start_offset, **what)
+            await log.check(records, start_offset=start_offset, end_offset=what["end_offset"])
+        except OffsetOutOfRange:
+            await asyncio.sleep(0)
+            return None
+        except RecordsDamaged:
+            if log.damage.has_no_copy:
+                raise
+            await self._clock.sleep_ms(HELD_PAUSE_MS)  # The move continues after the repair.
+            return None
+        except KafkaStorageError as error:
+            self._logs.log_failed(log, error)
+            raise _Ended(str(error)) from error
+        if changes != log.segments.changes:
+            return None
+        if not len(records):
+            raise CorruptMessage(f"offset {start_offset} can't be read")
+        return records
+
+    def _require(self, move: _Move, partition: Partition, log: Log) -> None:
+        """Raises _Ended if the move makes no sense any more."""
+        if self._hosted.by_name.get(move.name) is not partition or partition.log is not log:
+            raise _Ended("the replica was removed, or its disk failed")
+        if self._moves.get(move.name) is not move:
+            raise _Ended("it was taken back")
+        if move.target.failure is not None:
+            raise _Ended("the disk failed")
+        if (rival := move.target.rival_of(move.name)) is not None:
+            raise _Ended(f"that disk ignores case, and has {rival}")
+
+
+class _Ended(Exception):
+    """A move can't go on."""
+
+
+def _forget_replaced(move: _Move, log: Log, copy: Log) -> None:
+    """Empty the copy if a repair has replaced the log with another replica's. Raises FilesHeld.
+
+    Replicas compact differently, so a mix of the two could bring back a deleted key.
+    """
+    if move.purge_count != log.purge_count and copy.log_start_offset < copy.log_end_offset:
+        copy.require_free()
+        copy.truncate_fully_and_start_at(log.log_start_offset)
+    move.purge_count = log.purge_count
+
+
+def _align(log: Log, copy: Log) -> None:
+    """Cut what `log` does not have any more off its copy, as a follower does. Raises FilesHeld."""
+    if (offset := _cut_offset(log, copy)) is not None:
+        copy.require_free(offset)
+        copy.truncate_to(offset)
+    elif _is_useless(log, copy) and not copy.log_start_offset == copy.log_end_offset == log.log_start_offset:
+        copy.require_free()
+        copy.truncate_fully_and_start_at(log.log_start_offset)
+
+
+def _is_useless(log: Log, copy: Log) -> bool:
+    """True if the copy must begin again at the start of `log`."""
+    return log.log_start_offset == log.log_end_offset or copy.log_end_offset < log.log_start_offset or copy.log_start_offset > log.log_start_offset
+
+
+def _cut_offset(log: Log, copy: Log) -> Offset | None:
+    """Return where the copy must be cut, or None if it agrees with `log` or must begin again."""
+    if _is_useless(log, copy):
+        return None
+    last_epoch = copy.epochs.epoch_at(copy.log_end_offset - 1)
+    if copy.log_start_offset == copy.log_end_offset or last_epoch == NO_LEADER_EPOCH:
+        return min(log.log_end_offset, copy.log_end_offset)
+    epoch, end_offset = log.end_offset_for_epoch(last_epoch)
+    if epoch == last_epoch and end_offset >= copy.log_end_offset:
+        return None
+    return truncation_offset(
+        diverging_epoch=epoch, diverging_end_offset=end_offset, end_offset_for_epoch=copy.end_offset_for_epoch, log_end_offset=copy.log_end_offset
+    )

@@ -1,0 +1,184 @@
+"""What a follower knows: the partitions that it fetches from a leader, and its fetch session there (KIP-227)."""
+
+from __future__ import annotations
+
+from raftlog.broker.replication.partitions.archive_interface import RemoteEnd
+from raftlog.broker.replication.partitions.partition import Partition
+from raftlog.core.replication.fetch_sessions import INITIAL_EPOCH, NO_SESSION
+from raftlog.environment import Buffer
+from raftlog.errors import KafkaStorageError, NotLeaderOrFollower, UnknownLeaderEpoch
+from raftlog.ids import NO_LEADER_EPOCH, NO_NODE, LeaderEpoch, Offset, TopicId
+from raftlog.network.peers import PeerConnection
+from raftlog.protocol.batches import parse_header, verify
+from raftlog.protocol.replica_fetch import encode_partition
+from raftlog.storage.log.appending import UnverifiedBatch
+
+
+class StartsInBatch(Exception):
+    """The log must start again at `offset`, but it has records that may have to be set aside first."""
+
+    def __init__(self, offset: Offset) -> None:
+        self.offset = offset
+
+
+class FollowedPartition:
+    """A partition that is fetched in one leader epoch. It encodes its part of the request, and changes the log as the leader says."""
+
+    __slots__ = ("_asked", "encoded", "failures", "is_repairing", "leader_epoch", "partition", "paused_until", "verified_offset")
+
+    def __init__(self, partition: Partition, leader_epoch: LeaderEpoch) -> None:
+        self.partition = partition
+        self.leader_epoch = leader_epoch
+        self.failures = 0
+        self.paused_until = 0.0  # In the loop's time, seconds.
+        self.is_repairing = False  # The leader's range is being asked for.
+        self.verified_offset: Offset = 0  # The leader has checked its batches below it.
+        self.encoded = b""
+        self._asked: tuple[Offset, Offset] | None = None
+
+    @property
+    def key(self) -> tuple[TopicId, int]:
+        return self.partition.topic_id, self.partition.name.partition
+
+    # --- The log ---
+
+    def require_epoch(self) -> None:
+        """Raises NotLeaderOrFollower or UnknownLeaderEpoch if the leader epoch is over, KafkaStorageError if the disk has failed."""
+        partition, following = self.partition, self.partition.following
+        if partition.offline:
+            raise KafkaStorageError(f"the log directory of {partition.name} failed")
+        if following is None:
+            raise NotLeaderOrFollower(f"this broker leads {partition.name}")
+        if following.leader_epoch != self.leader_epoch:
+            raise UnknownLeaderEpoch(f"{partition.name} is in leader epoch {following.leader_epoch}, not {self.leader_epoch}")
+
+    def append(self, records: Buffer, *, leader_high_watermark: Offset, leader_start_offset: Offset) -> None:
+        """Append the leader's records, and take over its high watermark and log start.
+
+        Raises CorruptMessage, KafkaStorageError, StartsInBatch, UnverifiedBatch.
+        """
+        partition, following = self.partition, self.partition.following
+        assert following is not None
+        log = partition.log
+        if len(records):
+            start_offset = log.log_start_offset
+            if start_offset == log.log_end_offset or log.log_end_offset <= leader_start_offset:
+                self._start_in_batch(records)
+            try:
+                log.append_as_follower(records, verified_offset=self.verified_offset, leader_epoch=self.leader_epoch)
+            finally:
+                if log.log_start_offset < start_offset:
+                    log.advance_log_start(start_offset)
+                    following.high_watermark = max(following.high_watermark, min(start_offset, log.log_end_offset))
+            partition.committed_bytes.appended(log.log_end_offset, len(records))
+        before = following.high_watermark
+        if following.learn_high_watermark(leader_high_watermark, log_end_offset=log.log_end_offset):
+            partition.committed(before, following.high_watermark, partition.committed_bytes.committed(following.high_watermark))
+        if log.earliest_offset < leader_start_offset <= following.high_watermark:
+            log.advance_log_start(leader_start_offset)
+
+    def _start_in_batch(self, records: Buffer) -> None:
+        """Start the log again at the leader's first batch, if this log ends in the middle of that batch.
+
+        This happens after DeleteRecords, which can move the log start into a batch. This log is then empty, or its end diverged
+        from the leader's at an offset that the leader has deleted. Kafka's followers do this with an empty log only.
+        """
+        first = parse_header(records)
+        if first.base_offset < self.partition.log.log_end_offset < first.end_offset:
+            verify(records)  # Before the log is deleted.
+            if first.end_offset > self.verified_offset:  # A damaged base offset looks the same.
+                raise UnverifiedBatch(f"the batch at offset {first.base_offset} of {self.partition.name} begins before the log's end")
+            if self.partition.log.log_start_offset < self.partition.log.log_end_offset:
+                raise StartsInBatch(first.base_offset)
+            self.start_at(first.base_offset)
+
+    def is_current(self) -> bool:
+        """True if the replica still follows the leader of this epoch."""
+        following = self.partition.following
+        return following is not None and following.leader_epoch == self.leader_epoch and following.leader != NO_NODE
+
+    def truncate_to(self, offset: Offset) -> None:
+        log, following = self.partition.log, self.partition.following
+        assert following is not None
+        log.require_free(offset)
+        log.check_cut(offset)
+        log.truncate_to(offset)
+        if log.log_end_offset < following.high_watermark:
+            self.partition.rewound()
+        following.truncated(log.log_end_offset)
+
+    def start_at(self, offset: Offset) -> None:
+        """Delete the whole log and start it again at `offset`, because the leader has nothing below."""
+        following = self.partition.following
+        assert following is not None
+        self.partition.log.require_free()
+        self.partition.log.truncate_fully_and_start_at(offset)
+        self.partition.rewound()
+        following.high_watermark = offset
+
+    async def continue_at(self, end: RemoteEnd) -> None:
+        """Let an empty log end where a segment of the archive does. Raises KafkaStorageError, ValueError."""
+        following, log = self.partition.following, self.partition.log
+        assert following is not None
+        if await log.continue_at(end.offset, end.epochs, end.producers, is_wanted=lambda: self.is_current() and self.partition.log is log):
+            self.partition.rewound()
+            following.high_watermark = end.offset
+
+    # --- The request ---
+
+    def encode(self, size_bytes_max: int) -> bytes:
+        """Return the partition's part of the request. It is the same object until the log changes."""
+        log = self.partition.log
+        asked = (log.log_end_offset, log.earliest_offset)
+        if asked != self._asked:
+            self._asked = asked
+            # The epoch of the last record. The newest known epoch may have no records.
+            last_epoch = log.epochs.epoch_at(asked[0] - 1) if asked[0] > asked[1] else NO_LEADER_EPOCH
+            self.encoded = encode_partition(
+                self.partition.name.partition,
+                leader_epoch=self.leader_epoch,
+                fetch_offset=asked[0],
+                last_fetched_epoch=last_epoch,
+                log_start_offset=asked[1],
+                size_bytes_max=size_bytes_max,
+            )
+        return self.encoded
+
+    def is_due(self, now: float) -> bool:
+        return self.paused_until <= now and not self.is_repairing
+
+    def is_outdated(self) -> bool:
+        """True if the log has changed since `encode`."""
+        log = self.partition.log
+        return self._asked != (log.log_end_offset, log.earliest_offset)
+
+    def forget(self) -> None:
+        """Ignore responses to earlier requests: the log has changed."""
+        self._asked = None
+        self.encoded = b""
+
+
+class Session:
+    """A fetch session with a leader: what was reported for each partition, and in which request."""
+
+    __slots__ = ("epoch", "forgotten", "id", "peer", "reported")
+
+    def __init__(self, peer: PeerConnection, *, closing: Session | None) -> None:
+        """`closing` is the previous session, which the leader can forget."""
+        self.peer = peer
+        self.id: int = closing.id if closing is not None and closing.peer is peer else NO_SESSION  # Until the leader has given one.
+        self.epoch = INITIAL_EPOCH  # The session epoch of the next request.
+        self.reported: dict[FollowedPartition, tuple[bytes, int]] = {}
+        self.forgotten: dict[tuple[TopicId, int], None] = {}  # The next request removes them from the session.
+
+    def set_reported(self, followed: FollowedPartition, encoded: bytes) -> None:
+        self.reported[followed] = (encoded, self.epoch)
+
+    def forget_partition(self, followed: FollowedPartition) -> None:
+        if self.reported.pop(followed, None) is not None:
+            self.forgotten[followed.key] = None
+
+    def is_answer_to(self, followed: FollowedPartition, epoch: int) -> bool:
+        """True if the log has not changed since the request with this session epoch was sent."""
+        reported = self.reported.get(followed)
+        return reported is not None and reported[0] is followed.encoded and reported[1] <= epoch

@@ -1,0 +1,468 @@
+"""Fetches all partitions that this broker follows and another broker leads, over one connection.
+
+A fetch waits at the leader until there is data. If partitions are added meanwhile, a second fetch is sent on the same
+connection. The leader then answers the first one at once, so the new partitions do not have to wait.
+Fetches are incremental (KIP-227): after the first one, each names only the partitions that changed on this side. If there are thousands,
+several fetches name them, so that neither side holds its event loop.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Coroutine, Iterator, Mapping
+from itertools import islice
+from typing import Final
+
+from raftlog.background import BackgroundTasks, lasting
+from raftlog.broker.replication.follower.followed_partition import FollowedPartition, Session
+from raftlog.broker.replication.follower.leader_responses import REQUEST_TIMEOUT_MS, LeaderResponses
+from raftlog.broker.replication.partitions.archive_interface import RemoteLogs
+from raftlog.broker.replication.partitions.hosted import HostedPartitions
+from raftlog.broker.replication.partitions.partition import Partition
+from raftlog.broker.replication.replica_reads import ReplicaReads
+from raftlog.broker.replication.set_aside.set_aside import SetAside
+from raftlog.config.node import Settings
+from raftlog.core.replication.fetch_sessions import EPOCH_MAX, FINAL_EPOCH, INITIAL_EPOCH, NO_SESSION, PARTITIONS_PER_FETCH_MAX, next_epoch
+from raftlog.core.replication.follower import backoff_ms
+from raftlog.core.replication.throttle import Throttle
+from raftlog.environment import Environment
+from raftlog.errors import ErrorCode, KafkaStorageError, RaftlogError, error_for
+from raftlog.ids import LeaderEpoch, NodeId, TopicId
+from raftlog.network.peer_login import PeerLogin
+from raftlog.network.peers import PeerConnection, PeerUnreachable
+from raftlog.protocol.apis import ApiKey
+from raftlog.protocol.fetch import FetchResponse, parse_fetch_response
+from raftlog.protocol.replica_fetch import FETCH_VERSION, encode_replica_fetch
+
+CONNECT_TIMEOUT_MS: Final = 5000
+FETCHES_IN_FLIGHT_MAX: Final = 4  # Per leader. There is more than one only while partitions are added.
+SIZE_BYTES_MIN: Final = 1
+THROTTLED_BYTES: Final = 2**19  # For all throttled partitions in one response. More would hold the event loops for milliseconds.
+GRACE_S: Final = 0.03  # When a pause is over, another fetch takes the partition along within this time. One more costs both brokers CPU time.
+
+_SESSION_ERRORS: Final = frozenset(
+    {ErrorCode.fetch_session_id_not_found, ErrorCode.invalid_fetch_session_epoch, ErrorCode.fetch_session_topic_id_error}
+)
+
+logger = logging.getLogger("raftlog.broker.replication.leader_fetcher")  # Operators set its level by this name.
+
+
+class LeaderFetcher:
+    """The fetcher for one leader."""
+
+    def __init__(
+        self,
+        environment: Environment,
+        settings: Settings,
+        hosted: HostedPartitions,
+        leader: NodeId,
+        login: PeerLogin,
+        throttle: Throttle,
+        aside: SetAside,
+        replica_reads: ReplicaReads,
+        on_storage_error: Callable[[Partition, Exception], object],
+    ) -> None:
+        self._environment = environment
+        self._settings = settings
+        self._hosted = hosted
+        self._leader = leader
+        self._login = login
+        self._throttle = throttle
+        self._on_storage_error = on_storage_error
+        self._responses = LeaderResponses(
+            settings, self, aside, replica_reads, own_id=hosted.node_id, leader=leader, on_storage_error=on_storage_error
+        )
+        self._followed: dict[TopicId, dict[int, FollowedPartition]] = {}
+        self._unreported: dict[FollowedPartition, None] = {}  # Their log end is not known to the leader's fetch session yet.
+        self._unsettled: dict[FollowedPartition, None] = {}  # They have records that must be on disk before the next fetch.
+        self._settling = asyncio.Lock()
+        self._session: Session | None = None
+        self._ended: Session | None = None  # The next full fetch closes it at the leader.
+        self._opening: PeerConnection | None = None  # The connection on which a new session was asked for.
+        self._is_refused = False  # The leader has no room for a session, so that each fetch must name all partitions.
+        self._endpoint: tuple[str, int] | None = None
+        self._peer: PeerConnection | None = None
+        self._main: asyncio.Task[None] | None = None
+        self._background = BackgroundTasks()
+        self._due = asyncio.Event()
+        self._pause_timer: asyncio.Handle | None = None  # Not a TimerHandle: uvloop returns a plain one when the time is nearly there.
+        self._pause_ends_s = 0.0
+        self._throttled_bytes = 0  # As much data of each throttled partition may be in a response.
+        self._in_flight = 0
+        self._has_added = False
+        self._is_overdue = False  # Another fetch must be sent, but too many are in flight.
+        self._connect_failures = 0
+        self.unreachable: str | None = None  # Why the leader can't be reached, until it answers again.
+        self._is_stopped = False
+
+    @property
+    def is_idle(self) -> bool:
+        return not self._followed
+
+    @property
+    def remote(self) -> RemoteLogs | None:
+        return self._hosted.remote
+
+    def add(self, partition: Partition, leader_epoch: LeaderEpoch) -> None:
+        followed = FollowedPartition(partition, leader_epoch)
+        self._followed.setdefault(partition.topic_id, {})[partition.name.partition] = followed
+        self._unreported[followed] = None
+        if not partition.log.is_settled:
+            self._unsettled[followed] = None
+        self._has_added = True
+
+    def remove(self, partition: Partition) -> None:
+        siblings = self._followed.get(partition.topic_id, {})
+        followed = siblings.pop(partition.name.partition, None)
+        if not siblings:
+            self._followed.pop(partition.topic_id, None)
+        if followed is not None:
+            self._unreported.pop(followed, None)
+            if self._session is not None:
+                self._session.forget_partition(followed)
+
+    def log_start_moved(self, partition: Partition) -> None:
+        followed = self._followed.get(partition.topic_id, {}).get(partition.name.partition)
+        if followed is not None:
+            self.changed(followed)
+
+    def changed(self, followed: FollowedPartition) -> None:
+        """Report the changed log end to the leader with the next fetch."""
+        followed.forget()
+        self.mark_unreported(followed)
+
+    def mark_unreported(self, followed: FollowedPartition) -> None:
+        """Name the partition in the next fetch, with its log end, or to remove it from the session for a while."""
+        if self._has(followed):
+            self._unreported[followed] = None
+
+    def _has(self, followed: FollowedPartition) -> bool:
+        siblings = self._followed.get(followed.partition.topic_id)
+        return siblings is not None and siblings.get(followed.partition.name.partition) is followed
+
+    def _all_followed(self) -> Iterator[FollowedPartition]:
+        for siblings in self._followed.values():
+            yield from siblings.values()
+
+    def run(self, endpoint: tuple[str, int] | None) -> None:
+        """Fetch from `endpoint`, or wait if it is None because the leader's address is not known."""
+        if endpoint != self._endpoint:
+            self._endpoint = endpoint
+            self._connect_failures = 0
+            if self._peer is not None:
+                self._peer.close()
+        if not self._followed and self._peer is not None:
+            self._peer.close()  # The broker leads nothing any more. It may be dead, so do not wait for its response.
+        if endpoint is not None and self._main is None:
+            self._main = asyncio.get_running_loop().create_task(lasting(self._loop, f"fetching from node {self._leader}"))
+        if self._has_added:
+            self._has_added = False
+            self._connect_failures = 0
+            self.fetch_now()
+
+    def stop(self) -> None:
+        self._is_stopped = True
+        if self._main is not None:
+            self._main.cancel()
+        self._background.cancel()
+        if self._pause_timer is not None:
+            self._pause_timer.cancel()
+        if self._peer is not None:
+            self._peer.close()
+
+    async def stopped(self) -> None:
+        if self._main is not None:
+            await asyncio.gather(self._main, return_exceptions=True)
+        await self._background.wait()
+
+    # --- The rounds ---
+
+    async def _loop(self) -> None:
+        while not self._is_stopped:
+            try:
+                await self._until_due()
+                peer = await self._connected()
+                await self._round(peer)
+                self.unreachable = None
+            except PeerUnreachable as error:
+                self.unreachable = str(error) if self._followed else None
+                await self._pause(error)
+            except RaftlogError as error:
+                logger.warning("fetching from node %d: %s", self._leader, error)
+                await self._pause(None)
+
+    async def _until_due(self) -> None:
+        while self._endpoint is None or not self._has_due():
+            self._due.clear()
+            await self._due.wait()
+
+    def _has_due(self) -> bool:
+        now = asyncio.get_running_loop().time()
+        return any(followed.is_due(now) for followed in self._all_followed())
+
+    async def _connected(self) -> PeerConnection:
+        if self._peer is None or self._peer.closed:
+            assert self._endpoint is not None
+            host, port = self._endpoint
+            self._peer = await PeerConnection.open(
+                self._environment.network,
+                host,
+                port,
+                client_id=f"broker-{self._hosted.node_id}-fetcher",
+                timeout_ms=CONNECT_TIMEOUT_MS,
+                login=self._login,
+            )
+        return self._peer
+
+    async def _pause(self, error: PeerUnreachable | None) -> None:
+        """Wait after a failed connection or request, or until there is a new address or a new partition."""
+        self._connect_failures += 1
+        if error is not None and self._connect_failures == 1 and self._followed:
+            logger.info("can't fetch from node %d: %s", self._leader, error)
+        self._due.clear()
+        try:
+            pause_ms = backoff_ms(self._connect_failures, wait_ms_max=self._settings.replica_fetch_backoff_ms)
+            async with asyncio.timeout(pause_ms / 1000):
+                await self._due.wait()
+        except TimeoutError:
+            pass
+
+    def fetch_now(self) -> None:
+        """Fetch without waiting for the fetch that is parked at the leader."""
+        self._due.set()
+        peer = self._peer
+        if peer is None or peer.closed or not self._in_flight:
+            return
+        if self._in_flight >= FETCHES_IN_FLIGHT_MAX:
+            self._is_overdue = True
+        else:
+            self.spawn(self._extra_round(peer))
+
+    def spawn(self, coroutine: Coroutine[None, None, None]) -> None:
+        """Run a coroutine in the background until this fetcher stops."""
+        self._background.spawn(coroutine)
+
+    async def _extra_round(self, peer: PeerConnection) -> None:
+        try:
+            await self._round(peer)
+        except RaftlogError:
+            pass  # The main loop uses the same connection and handles the error.
+        except Exception:
+            logger.exception("fetching from node %d failed", self._leader)
+
+    async def _round(self, peer: PeerConnection) -> None:
+        """Send one fetch for all partitions that are due, and handle the response."""
+        await self._settle()
+        if not self._hosted.may_fetch.is_set():
+            await self._hosted.may_fetch.wait()
+        self._apply_throttle()
+        session = self._session
+        if session is not None and (session.peer is not peer or session.epoch == EPOCH_MAX):
+            self._end(session)
+            session = None
+        full = session is None
+        if session is None:
+            session = Session(peer, closing=self._ended)
+            body = self._encode_full(session)
+        else:
+            body = self._encode_changed(session)
+        if body is None:
+            return
+        epoch = session.epoch
+        session.epoch = next_epoch(epoch)
+        try:
+            answer = await self._send(peer, body, opens=full and epoch == INITIAL_EPOCH)
+        except BaseException:
+            self._end(session)
+            raise
+        if answer.error_code in _SESSION_ERRORS:
+            self._end(session)
+            return
+        if answer.error_code:
+            raise error_for(answer.error_code)
+        self._connect_failures = 0
+        if epoch == INITIAL_EPOCH:
+            self._is_refused = answer.session_id == NO_SESSION
+        if not full and answer.session_id != session.id:
+            self._end(session)
+        elif epoch == INITIAL_EPOCH and answer.session_id != NO_SESSION and not peer.closed:
+            session.id = answer.session_id
+            self._begin(session)
+        self._handle_response(session, epoch, answer)
+
+    async def _settle(self) -> None:
+        """Bring new records to disk where `flush.messages` demands it. The next fetch tells the leader that this replica has them."""
+        async with self._settling:
+            while self._unsettled:
+                unsettled, self._unsettled = self._unsettled, {}
+                await asyncio.gather(*(self._settle_one(followed.partition) for followed in unsettled))
+
+    async def _settle_one(self, partition: Partition) -> None:
+        try:
+            await partition.log.settle()
+        except KafkaStorageError as error:
+            self._on_storage_error(partition, error)
+
+    def _begin(self, session: Session) -> None:
+        """Continue with incremental fetches. Partitions that changed since the full fetch are named in the next one."""
+        self._session = session
+        now = asyncio.get_running_loop().time()
+        for followed in list(session.reported):
+            if not self._has(followed):
+                session.forget_partition(followed)
+        for followed in self._all_followed():
+            if followed.is_due(now) and session.is_answer_to(followed, INITIAL_EPOCH) and not followed.is_outdated():
+                self._unreported.pop(followed, None)
+            else:
+                self._unreported[followed] = None
+
+    def _end(self, session: Session) -> None:
+        """Give up the session: the next fetch is a full one."""
+        if self._session is session:
+            self._session = None
+            self._ended = session
+
+    def _encode_full(self, session: Session) -> bytes | None:
+        """Encode a full fetch, which opens a session unless another one does. None if nothing is due."""
+        if self._opening is session.peer:
+            session.epoch = FINAL_EPOCH
+        asked: dict[TopicId, list[bytes]] = {}
+        now = asyncio.get_running_loop().time()
+        count_max = None if self._is_refused else PARTITIONS_PER_FETCH_MAX
+        due = (followed for followed in self._all_followed() if followed.is_due(now))
+        for followed in islice(due, count_max):
+            encoded = followed.encode(self._size_max(followed))
+            session.set_reported(followed, encoded)
+            asked.setdefault(followed.partition.topic_id, []).append(encoded)
+        return self._encode(session, asked, {}, is_complete=next(due, None) is None) if asked else None
+
+    def _encode_changed(self, session: Session) -> bytes | None:
+        """Encode the next fetch of a session. None if nothing is due."""
+        asked: dict[TopicId, list[bytes]] = {}
+        now = asyncio.get_running_loop().time()
+        count = 0
+        for followed in list(self._unreported):
+            if not followed.is_due(now):
+                session.forget_partition(followed)
+                continue
+            count += 1
+            if count > PARTITIONS_PER_FETCH_MAX:
+                break
+            encoded = followed.encode(self._size_max(followed))
+            session.set_reported(followed, encoded)
+            session.forgotten.pop(followed.key, None)
+            asked.setdefault(followed.partition.topic_id, []).append(encoded)
+            del self._unreported[followed]
+        if not session.reported:
+            self._end(session)
+            return None
+        forgotten: dict[TopicId, list[int]] = {}
+        for topic_id, index in session.forgotten:
+            forgotten.setdefault(topic_id, []).append(index)
+        session.forgotten.clear()
+        return self._encode(session, asked, forgotten, is_complete=count <= PARTITIONS_PER_FETCH_MAX)
+
+    def _encode(self, session: Session, asked: Mapping[TopicId, list[bytes]], forgotten: Mapping[TopicId, list[int]], *, is_complete: bool) -> bytes:
+        """Encode a fetch. The leader may wait for news only if the fetch is complete: otherwise the next one names more partitions."""
+        settings = self._settings
+        return encode_replica_fetch(
+            asked.items(),
+            wait_ms_max=settings.replica_fetch_wait_max_ms if is_complete else 0,
+            size_bytes_min=SIZE_BYTES_MIN,
+            size_bytes_max=settings.replica_fetch_response_max_bytes,
+            replica_id=self._hosted.node_id,
+            replica_epoch=self._hosted.own_broker_epoch,
+            session=(session.id, session.epoch),
+            forgotten=forgotten,
+        )
+
+    async def _send(self, peer: PeerConnection, body: bytes, *, opens: bool) -> FetchResponse:
+        if opens:
+            self._opening = peer
+        self._in_flight += 1
+        try:
+            response = await peer.request_raw(ApiKey.FETCH, FETCH_VERSION, (body,), timeout_ms=REQUEST_TIMEOUT_MS)
+        finally:
+            self._in_flight -= 1
+            if opens and self._opening is peer:
+                self._opening = None
+            if self._is_overdue:
+                self._is_overdue = False
+                self.fetch_now()
+        return parse_fetch_response(response)
+
+    def _handle_response(self, session: Session, epoch: int, answer: FetchResponse) -> None:
+        for topic, partitions in answer.topics:
+            assert not isinstance(topic, str)
+            siblings = self._followed.get(topic, {})
+            for fetched in partitions:
+                followed = siblings.get(fetched.partition)
+                # Ignore the response if the partition was removed, has a new leader epoch, or its log has changed since the request.
+                if followed is not None and session.is_answer_to(followed, epoch):
+                    if self._is_throttled(followed):
+                        self._throttle.record(len(fetched.records), now_ms=self._environment.clock.monotonic_ms())
+                    self._responses.take(session.peer, followed, fetched)
+                    if not followed.partition.log.is_settled:
+                        self._unsettled[followed] = None
+                    if len(fetched.records):
+                        self._move_to_end(topic, fetched.partition, followed)
+
+    def _move_to_end(self, topic_id: TopicId, index: int, followed: FollowedPartition) -> None:
+        """Name the partition last in the next fetch, so that one with much data does not fill every response."""
+        siblings = self._followed.get(topic_id)
+        if siblings is not None and siblings.get(index) is followed:
+            siblings[index] = siblings.pop(index)
+            self._followed[topic_id] = self._followed.pop(topic_id)
+
+    def _apply_throttle(self) -> None:
+        """Divide a small response among the throttled partitions, so that others do not wait. Pause them while the rate is exceeded."""
+        if not self._throttle.is_on:
+            return
+        throttled = [followed for followed in self._all_followed() if self._is_throttled(followed)]
+        self._throttled_bytes = THROTTLED_BYTES // max(1, len(throttled))
+        pause_ms = self._throttle.pause_ms(now_ms=self._environment.clock.monotonic_ms())
+        now = asyncio.get_running_loop().time()
+        for followed in throttled:
+            if pause_ms and followed.is_due(now):
+                self._pause_partition(followed, pause_ms)
+
+    def _size_max(self, followed: FollowedPartition) -> int:
+        """How much data of a partition a response may have."""
+        size_max = self._settings.replica_fetch_max_bytes
+        return min(size_max, self._throttled_bytes) if self._throttle.is_on and self._is_throttled(followed) else size_max
+
+    def _is_throttled(self, followed: FollowedPartition) -> bool:
+        """False if the replica is in sync."""
+        if not followed.partition.is_throttled_follower:
+            return False
+        state = self._hosted.image.partition(followed.partition.name)
+        return state is None or self._hosted.node_id not in state.isr
+
+    def back_off(self, followed: FollowedPartition) -> None:
+        """Pause the partition after an error, longer with each one."""
+        followed.failures += 1
+        self._pause_partition(followed, backoff_ms(followed.failures, wait_ms_max=self._settings.replica_fetch_backoff_ms))
+
+    def _pause_partition(self, followed: FollowedPartition, pause_ms: int) -> None:
+        self.mark_unreported(followed)
+        loop = asyncio.get_running_loop()
+        followed.paused_until = loop.time() + pause_ms / 1000
+        if self._pause_timer is None or self._pause_timer.cancelled() or self._pause_ends_s > followed.paused_until:
+            if self._pause_timer is not None:
+                self._pause_timer.cancel()
+            self._set_pause_timer(followed.paused_until)
+
+    def _set_pause_timer(self, due_s: float) -> None:
+        self._pause_ends_s = due_s
+        self._pause_timer = asyncio.get_running_loop().call_at(due_s + GRACE_S, self._end_pauses)
+
+    def _end_pauses(self) -> None:
+        self._pause_timer = None
+        loop = asyncio.get_running_loop()
+        now = loop.time()
+        paused = [followed.paused_until for followed in self._unreported if followed.paused_until > now]  # All that are paused are unreported.
+        if paused:
+            self._set_pause_timer(min(paused))
+        if len(paused) < len(self._unreported):
+            self.fetch_now()

@@ -1,0 +1,51 @@
+"""Brings records to disk before they are acknowledged, for topics with `flush.messages`.
+
+On a leader, one fsync at a time serves all requests that wait for a partition. A follower calls `Log.settle` before it tells the
+leader what it has.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from raftlog.background import BackgroundTasks
+from raftlog.broker.replication.partitions.partition import Partition
+from raftlog.errors import KafkaStorageError
+
+
+class DiskSyncs:
+    """The fsyncs of the partitions that this broker leads."""
+
+    def __init__(self, on_synced: Callable[[Partition], None], on_storage_error: Callable[[Partition, Exception], object]) -> None:
+        """`on_synced` is called after each fsync: requests may have waited for it."""
+        self._on_synced = on_synced
+        self._on_storage_error = on_storage_error
+        self._partitions: set[Partition] = set()
+        self._background = BackgroundTasks()
+
+    def begin(self, partition: Partition) -> None:
+        """Sync a partition until all its records may be acknowledged. Does nothing if that has begun."""
+        if partition not in self._partitions:
+            self._partitions.add(partition)
+            self._background.spawn(self._sync(partition))
+
+    async def _sync(self, partition: Partition) -> None:
+        try:
+            while True:
+                log = partition.log  # A move to another disk replaces it. Another flush may have come first.
+                if not log.is_settled and not await log.sync_later() and log is partition.log:
+                    return
+                self._on_synced(partition)
+                if partition.log.is_settled:
+                    return
+        except KafkaStorageError as error:
+            self._on_storage_error(partition, error)
+        finally:
+            self._partitions.discard(partition)
+
+    def cancel(self) -> None:
+        self._background.cancel()
+
+    async def wait(self) -> None:
+        """Return when no fsync is running."""
+        await self._background.wait()

@@ -1,0 +1,71 @@
+"""What replication needs from tiered storage. `broker/archive` offers it on brokers that have an archive."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Final, NamedTuple, Protocol
+
+from raftlog.broker.replication.partitions.partition import Partition
+from raftlog.core.archive.backups import Head
+from raftlog.environment import Buffer
+from raftlog.errors import StoreError
+from raftlog.ids import LeaderEpoch, Offset, ProducerId
+from raftlog.storage.reads.timestamps import TimestampOffset
+
+READ_BYTES_MAX: Final = 4 * 2**20  # A fetch reads at most this much of one partition, unless a batch is larger.
+
+
+class RemoteRecords(NamedTuple):
+    """Whole batches, and the aborted transactions among them if only committed records were asked for."""
+
+    batches: Buffer
+    aborted: Sequence[tuple[ProducerId, Offset]] = ()
+    needed_bytes: int = 0  # The size of the first batch, if it was too large to be read.
+    is_next_cached: bool = False  # The next read of this size needs only a block that this one has loaded.
+
+
+class RemoteEnd(NamedTuple):
+    """The state of a log at the end of a remote segment, from which a follower can continue."""
+
+    offset: Offset
+    epochs: Sequence[tuple[LeaderEpoch, Offset]]
+    producers: Buffer
+
+
+class RemoteLogs(Protocol):
+    """The records of this broker's partitions in the archive. Each coroutine raises StoreError."""
+
+    @property
+    def fetch_wait_ms(self) -> int:
+        """How long a fetch waits for the archive."""
+
+    @property
+    def results_bytes_max(self) -> int:
+        """The memory for the results of reads that no response has taken yet."""
+
+    async def read(
+        self, partition: Partition, offset: Offset, *, size_bytes_max: int, batch_bytes_max: int, end_offset: Offset, is_committed: bool
+    ) -> RemoteRecords:
+        """Return batches from an offset below the local log. The first one may exceed `size_bytes_max`, but not `batch_bytes_max`."""
+
+    async def find_time(self, partition: Partition, timestamp_ms: int | None) -> TimestampOffset | None:
+        """Return the first record of both tiers at or after a time, or with the largest one for None. Also raises RequestTimedOut."""
+
+    async def copied_end(self, partition: Partition) -> Offset | None:
+        """Return the offset after the last record of the log that the archive has, or None if it has none."""
+
+    async def copy_head(self, partition: Partition) -> Head | None:
+        """Return the head of the copy of a partition that is not tiered, or None if it has none."""
+
+    async def read_copy(self, partition: Partition, head: Head, offset: Offset, *, size_bytes_max: int) -> Buffer:
+        """Return whole batches of a copy from an offset on. The first one may exceed the size."""
+
+    async def end_after(self, partition: Partition, offset: Offset, *, is_in_leader: Callable[[LeaderEpoch, Offset], Awaitable[bool]]) -> RemoteEnd:
+        """Return the end of a segment that reaches `offset`. `is_in_leader` tells whether the leader has an epoch up to an end offset."""
+
+
+def require_archive(remote: RemoteLogs | None, partition: Partition) -> RemoteLogs:
+    """Raises StoreError if this broker has no archive."""
+    if remote is None:
+        raise StoreError(f"{partition.name} is tiered, but this broker has no archive: set archive.url")
+    return remote

@@ -1,0 +1,98 @@
+"""Finds the partitions that this broker hosts, by name or topic id."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator, Mapping
+
+from raftlog.broker.replication.partitions.archive_interface import RemoteLogs
+from raftlog.broker.replication.partitions.partition import Partition
+from raftlog.core.metadata.image import MetadataImage
+from raftlog.errors import ApiError, InconsistentTopicId, KafkaStorageError, NotLeaderOrFollower, UnknownTopicId, UnknownTopicOrPartition
+from raftlog.ids import NO_BROKER_EPOCH, NO_LEADER_EPOCH, NO_NODE, BrokerEpoch, LeaderEpoch, NodeId, TopicId, TopicName, TopicPartition
+
+
+class HostedPartitions:
+    """The hosted replicas, and the image that was applied last."""
+
+    def __init__(self, node_id: NodeId) -> None:
+        self.node_id = node_id
+        self.image = MetadataImage()
+        self.own_broker_epoch: BrokerEpoch = NO_BROKER_EPOCH  # The epoch of this process's registration. The image may have a successor's.
+        self.by_name: dict[TopicPartition, Partition] = {}
+        self.offline: dict[TopicPartition, TopicId] = {}  # Partitions of this broker whose log directory is offline.
+        self.without_log: dict[TopicPartition, TopicId] = {}  # Partitions of this broker that must not get a new log: see missing_logs.py.
+        self.remote: RemoteLogs | None = None  # None without an archive.
+        self.may_fetch = asyncio.Event()  # Cleared while a disk hangs: see hung_disk.py.
+        self.may_fetch.set()
+        self._by_id: dict[TopicId, dict[int, Partition]] = {}
+
+    def __iter__(self) -> Iterator[Partition]:
+        return iter(self.by_name.values())
+
+    def add(self, partition: Partition) -> None:
+        self.by_name[partition.name] = partition
+        self._by_id.setdefault(partition.topic_id, {})[partition.name.partition] = partition
+
+    def remove(self, partition: Partition) -> None:
+        del self.by_name[partition.name]
+        siblings = self._by_id[partition.topic_id]
+        del siblings[partition.name.partition]
+        if not siblings:
+            del self._by_id[partition.topic_id]
+
+    def take_offline(self, partition: Partition) -> None:
+        """The partition's log directory failed. Requests for it get KafkaStorageError."""
+        self.remove(partition)
+        self.offline[partition.name] = partition.topic_id
+        partition.retire(offline=True)
+
+    def of_topic(self, topic_id: TopicId) -> list[Partition]:
+        return list(self._by_id.get(topic_id, {}).values())
+
+    def find(self, name: TopicPartition) -> Partition:
+        """Raises NotLeaderOrFollower if only other brokers host the partition, UnknownTopicOrPartition if it does not exist.
+
+        Raises KafkaStorageError if its log directory is offline.
+        """
+        partition = self.by_name.get(name)
+        if partition is None:
+            raise self._missing(name)
+        return partition
+
+    def by_topic(self, topic: TopicName | TopicId) -> Mapping[int, Partition]:
+        """The hosted partitions of a topic, by name or by id."""
+        if isinstance(topic, str):
+            state = self.image.topics.get(topic)
+            return {} if state is None else self._by_id.get(state.topic_id, {})
+        return self._by_id.get(topic, {})
+
+    def missing(self, topic: TopicName | TopicId, index: int) -> ApiError:
+        """Return the error for a partition that this broker does not host, named by topic or topic id."""
+        if isinstance(topic, str):
+            return self._missing(TopicPartition(topic, index))
+        name = self.image.topic_names.get(topic)
+        if name is None:
+            return UnknownTopicId(f"no topic has id {topic}")
+        hosted = self.by_name.get(TopicPartition(name, index))
+        if hosted is not None and hosted.topic_id != topic:
+            return InconsistentTopicId(f"{hosted.name} has topic id {hosted.topic_id} here, not {topic}")
+        return self._missing(TopicPartition(name, index))
+
+    def _missing(self, name: TopicPartition) -> ApiError:
+        if name in self.offline:
+            return KafkaStorageError(f"the log directory of {name} is offline")
+        if name in self.without_log:
+            return KafkaStorageError(f"the log of {name} is missing on this broker")
+        if self.image.partition(name) is None:
+            return UnknownTopicOrPartition(f"no partition {name}")
+        return NotLeaderOrFollower(f"{name} is not hosted here")
+
+    def leader_of(self, name: TopicPartition) -> tuple[NodeId, LeaderEpoch]:
+        """Return the leader and its epoch according to the image, (-1, -1) if there is none."""
+        state = self.image.partition(name)
+        return (NO_NODE, NO_LEADER_EPOCH) if state is None else (state.leader, state.leader_epoch)
+
+    def leader_of_topic(self, topic: TopicName | TopicId, index: int) -> tuple[NodeId, LeaderEpoch]:
+        name = topic if isinstance(topic, str) else self.image.topic_names.get(topic)
+        return (NO_NODE, NO_LEADER_EPOCH) if name is None else self.leader_of(TopicPartition(name, index))

@@ -1,0 +1,550 @@
+"""One hosted partition: its log, its role in the current leader epoch, and the requests that wait for it.
+
+Only `become` changes the role. Waiting requests are answered by `FetchPurgatory` later, so no method here calls back into
+its caller.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from enum import Enum
+from typing import TYPE_CHECKING, Final, Protocol
+
+from raftlog.broker.replication.partitions.purgatory import AckWaits, CommittedBytes, DeleteWaits, FetchPurgatory, Waiter, Waits
+from raftlog.broker.replication.partitions.reads import (
+    EARLIEST_LOCAL_TIMESTAMP_MS,
+    EARLIEST_TIMESTAMP_MS,
+    LATEST_TIMESTAMP_MS,
+    MAX_TIMESTAMP_MS,
+    UNKNOWN_EPOCH_END,
+    UNKNOWN_OFFSET,
+    EpochEnd,
+    Fetched,
+    FetchLimits,
+    FetchTarget,
+    Isolation,
+    TimestampedOffset,
+)
+from raftlog.config.topic import TopicConfig
+from raftlog.core.log.intake import Intake
+from raftlog.core.log.transactions import Verification
+from raftlog.core.metadata.history import NO_ELECTIONS
+from raftlog.core.metadata.image import Partition as PartitionImage
+from raftlog.core.replication.follower import FollowerState
+from raftlog.core.replication.leader import Brokers, LeaderState, check_leader_epoch
+from raftlog.core.replication.throttle import is_throttled
+from raftlog.environment import Buffer, Records
+from raftlog.errors import (
+    ApiError,
+    ErrorCode,
+    KafkaStorageError,
+    NotEnoughReplicas,
+    NotLeaderOrFollower,
+    OffsetNotAvailable,
+    OffsetOutOfRange,
+    PolicyViolation,
+)
+from raftlog.ids import NO_LEADER_EPOCH, NO_TIMESTAMP, REMOTE_METADATA_TOPIC, LeaderEpoch, NodeId, Offset, TopicId, TopicPartition
+from raftlog.protocol.batches import CheckedBatch
+from raftlog.storage.log.appending import Appended, AppendOrigin
+from raftlog.storage.log.log import Log
+from raftlog.storage.reads import timestamps
+
+if TYPE_CHECKING:
+    import asyncio
+
+OK: Final = ErrorCode.none
+READ_COMMITTED: Final = Isolation.READ_COMMITTED
+NEW_LEADER_MS: Final = 300_000  # librdkafka repeats a batch for up to 5 minutes.
+HIGH_WATERMARK: Final[Offset] = -1  # As an offset in DeleteRecords.
+
+Search = Callable[["Partition", int | None], Awaitable[timestamps.TimestampOffset | None]]
+
+
+class PendingAppend(Protocol):
+    """Clients' batches that are about to be appended. See joint_appends.py."""
+
+    def append(self) -> None: ...
+
+
+class Change(Enum):
+    """The result of `become`."""
+
+    NOTHING = "same role, same leader epoch"
+    ELECTED = "leads, in a new leader epoch"
+    FOLLOWS = "follows, in a new leader epoch"
+
+
+class Partition:
+    """One replica on this broker. Exactly one of `leading` and `following` is set."""
+
+    __slots__ = (
+        "_consumer_waits",
+        "_follower_waits",
+        "_nothing",
+        "_on_unsettled",
+        "_stable_waits",
+        "ack_waits",
+        "agreed_epoch",
+        "bytes_in",
+        "bytes_out",
+        "committed_bytes",
+        "delete_waits",
+        "disk_waits",
+        "divergence",
+        "elections",
+        "following",
+        "gathered",
+        "has_successor",
+        "intake",
+        "is_being_added",
+        "is_read_checked",
+        "is_throttled_follower",
+        "is_throttled_leader",
+        "leading",
+        "log",
+        "min_insync_replicas",
+        "name",
+        "offline",
+        "on_change",
+        "purgatory",
+        "records_in",
+        "rewind_count",
+        "topic_id",
+    )
+
+    def __init__(
+        self,
+        name: TopicPartition,
+        topic_id: TopicId,
+        log: Log,
+        *,
+        high_watermark: Offset,
+        purgatory: FetchPurgatory,
+        on_unsettled: Callable[[Partition], None] = lambda _: None,
+    ) -> None:
+        """`on_unsettled` is called while records must be brought to disk before they can be acknowledged."""
+        self._on_unsettled = on_unsettled
+        self.name = name
+        self.topic_id = topic_id
+        self.log = log
+        self.intake = Intake(log.config)  # The topic's rules for what clients send.
+        self.is_read_checked = name.topic == REMOTE_METADATA_TOPIC  # Brokers act on it, and read it as consumers.
+        self.min_insync_replicas = 1
+        self.records_in = self.bytes_in = self.bytes_out = 0  # From producers and to consumers, since this replica was created or loaded.
+        self.is_throttled_leader = False
+        self.is_throttled_follower = False
+        self.offline = False
+        self.purgatory = purgatory
+        mark = min(max(high_watermark, log.log_start_offset), log.log_end_offset)
+        self.leading: LeaderState | None = None
+        self.following: FollowerState | None = FollowerState(leader=-1, leader_epoch=NO_LEADER_EPOCH, partition_epoch=-1, high_watermark=mark)
+        self.elections = NO_ELECTIONS
+        self.is_being_added = False
+        self.has_successor = False  # A reassignment is adding other replicas.
+        self.agreed_epoch = NO_LEADER_EPOCH  # The last leader epoch whose leader is known to have had all records of this log.
+        self.divergence: tuple[LeaderEpoch, str] | None = None  # Since when, and why, records are still to be set aside.
+        self.rewind_count = 0  # How often records below the high watermark were truncated.
+        self.on_change: Callable[[], None] | None = None  # See `ReplicaManager.committed_log`. It must not use the partition at once.
+        self._nothing = Fetched(OK)
+        self.gathered: PendingAppend | None = None  # Clients' batches that come before anything else.
+        self.ack_waits = AckWaits()
+        self.disk_waits = AckWaits()  # With acks=1, for topics with flush.messages.
+        self.delete_waits = DeleteWaits()
+        self.committed_bytes = CommittedBytes()
+        self._consumer_waits: Waits = {}
+        self._stable_waits: Waits = {}  # Consumers that read committed records wait for the last stable offset.
+        self._follower_waits: Waits = {}
+
+    def configure(self, config: TopicConfig, *, node_id: NodeId) -> None:
+        """Apply the topic configs that concern clients' batches and replication. The log applies the others."""
+        self.intake = Intake(config)
+        self.min_insync_replicas = config.min_insync_replicas
+        self.is_throttled_leader = is_throttled(config.leader_replication_throttled_replicas, self.name.partition, node_id)
+        self.is_throttled_follower = is_throttled(config.follower_replication_throttled_replicas, self.name.partition, node_id)
+
+    # --- State ---
+
+    @property
+    def role(self) -> LeaderState | FollowerState:
+        role = self.leading or self.following
+        assert role is not None
+        return role
+
+    @property
+    def high_watermark(self) -> Offset:
+        return self.role.high_watermark
+
+    @property
+    def last_stable_offset(self) -> Offset:
+        """The end of what `read_committed` consumers may read. Without open transactions this is the high watermark."""
+        return max(self.log.producers.transactions.stable_offset(self.role.high_watermark), self.log.earliest_offset)
+
+    @property
+    def leader_epoch(self) -> LeaderEpoch:
+        return self.role.leader_epoch
+
+    def fetch_waits(self, waiter: Waiter) -> Waits:
+        if waiter.is_follower:
+            return self._follower_waits
+        return self._stable_waits if waiter.isolation is Isolation.READ_COMMITTED else self._consumer_waits
+
+    def require_leader(self, requested_epoch: LeaderEpoch = NO_LEADER_EPOCH) -> LeaderState:
+        """Return the leader's state. Raises KafkaStorageError, FencedLeaderEpoch, UnknownLeaderEpoch, NotLeaderOrFollower."""
+        leading = self.leading
+        if requested_epoch != NO_LEADER_EPOCH or leading is None or self.offline:
+            leading = self.require_reader(requested_epoch)
+            if leading is None:
+                raise NotLeaderOrFollower(f"this broker does not lead {self.name}")
+        return leading
+
+    def require_reader(self, requested_epoch: LeaderEpoch) -> LeaderState | None:
+        """Return the leader's state, or None on a follower: consumers may read there, too.
+
+        Raises KafkaStorageError, FencedLeaderEpoch, UnknownLeaderEpoch.
+        """
+        if self.offline:
+            raise KafkaStorageError(f"the log directory of {self.name} failed")
+        if requested_epoch != NO_LEADER_EPOCH:
+            check_leader_epoch(requested_epoch, self.leader_epoch)
+        return self.leading
+
+    # --- Roles ---
+
+    def become(self, image: PartitionImage, *, node_id: NodeId, lag_ms_max: int, now_ms: int) -> Change:
+        """Take the role that the image gives this replica. An image with an older leader epoch changes nothing."""
+        role = self.role
+        if image.leader_epoch < role.leader_epoch:
+            return Change.NOTHING
+        self.elections = image.elections
+        self.is_being_added = node_id in image.adding
+        self.has_successor = bool(image.adding) and not self.is_being_added
+        if node_id in image.isr or self.log.log_start_offset == self.log.log_end_offset:
+            self.agreed_epoch = image.leader_epoch
+        if image.leader_epoch == role.leader_epoch:
+            if self.leading is not None:
+                self.leading.apply_metadata(
+                    replicas=image.replicas,
+                    isr=image.isr,
+                    partition_epoch=image.partition_epoch,
+                    now_ms=now_ms,
+                    adding=image.adding,
+                    directories=image.directories,
+                )
+                self.isr_changed()
+            else:
+                role.partition_epoch = max(role.partition_epoch, image.partition_epoch)
+            return Change.NOTHING
+        if image.leader == node_id:
+            self._lead(image, node_id=node_id, lag_ms_max=lag_ms_max, now_ms=now_ms)
+            return Change.ELECTED
+        self._follow(image)
+        return Change.FOLLOWS
+
+    def _lead(self, image: PartitionImage, *, node_id: NodeId, lag_ms_max: int, now_ms: int) -> None:
+        mark, end_offset = self.high_watermark, self.log.log_end_offset
+        self.log.epochs.assign(image.leader_epoch, end_offset)
+        self.leading = LeaderState(
+            node_id=node_id,
+            replicas=image.replicas,
+            isr=image.isr,
+            leader_epoch=image.leader_epoch,
+            partition_epoch=image.partition_epoch,
+            epoch_start_offset=end_offset,
+            high_watermark=mark,
+            lag_ms_max=lag_ms_max,
+            now_ms=now_ms,
+            adding=image.adding,
+            directories=image.directories,
+        )
+        self.following = None
+        self.committed_bytes.clear()
+        self._leadership_changed(led=True)
+
+    def _follow(self, image: PartitionImage) -> None:
+        mark = self.high_watermark
+        self.log.truncate_to(self.log.log_end_offset)  # Removes no records, but a leader epoch without any.
+        self.following = FollowerState(
+            leader=image.leader, leader_epoch=image.leader_epoch, partition_epoch=image.partition_epoch, high_watermark=mark
+        )
+        self.leading = None
+        self.committed_bytes.clear()
+        self._leadership_changed(led=False)
+
+    def _leadership_changed(self, *, led: bool) -> None:
+        """Answer parked fetches. If this broker no longer leads, waiting producers get an error."""
+        if not led:
+            self.fail_waits(NotLeaderOrFollower(f"this broker no longer leads {self.name}"))
+        self.wake_everybody()
+
+    def fail_waits(self, error: ApiError) -> None:
+        """Answer all requests that wait for this partition, except fetches, with an error."""
+        self.ack_waits.fail(error)
+        self.disk_waits.fail(error)
+        self.delete_waits.fail(error)
+
+    def wake_everybody(self) -> None:
+        for waits in (self._consumer_waits, self._stable_waits, self._follower_waits):
+            self.purgatory.wake_all(waits)
+        if self.on_change is not None:
+            self.on_change()
+
+    def isr_changed(self) -> None:
+        """Read the partition again in the next fetches of followers and consumers: the ISR has changed."""
+        self.purgatory.mark_stale(self._follower_waits)
+        self._mark_consumers_stale()  # They may have to read from another replica.
+
+    def _mark_consumers_stale(self) -> None:
+        self.purgatory.mark_stale(self._consumer_waits)
+        self.purgatory.mark_stale(self._stable_waits)
+
+    def retire(self, *, offline: bool = False) -> None:
+        """Stop serving the partition: it was deleted or moved, or its disk failed. Waiting requests get an error."""
+        self.offline = offline
+        if self.leading is not None:
+            self.following = FollowerState(
+                leader=-1, leader_epoch=self.leader_epoch, partition_epoch=self.role.partition_epoch, high_watermark=self.high_watermark
+            )
+            self.leading = None
+        elif self.following is not None:
+            self.following.leader = -1
+        self.fail_waits(KafkaStorageError("disk failed") if offline else NotLeaderOrFollower(f"this broker no longer hosts {self.name}"))
+        self.wake_everybody()
+
+    # --- As the leader ---
+
+    def append_as_leader(
+        self,
+        records: Buffer,
+        *,
+        acks: int,
+        now_ms: int,
+        now_wall_ms: int,
+        internal: bool,
+        brokers: Brokers,
+        verification: Verification | None,
+    ) -> Appended:
+        """Append records and wake the waiting fetches. What clients have sent before comes first.
+
+        Raises as Log.append_as_leader, and NotEnoughReplicas if acks is -1 and the ISR is too small.
+        """
+        if self.gathered is not None:
+            self.gathered.append()
+        leading = self.require_leader()
+        if acks == -1 and not leading.has_enough_replicas(self.min_insync_replicas):
+            raise NotEnoughReplicas(f"the ISR {sorted(leading.isr)} of {self.name} has fewer than {self.min_insync_replicas} members")
+        origin = AppendOrigin.COORDINATOR if internal else AppendOrigin.CLIENT
+        appended = self.log.append_as_leader(
+            records,
+            leader_epoch=leading.leader_epoch,
+            now_ms=now_wall_ms,
+            origin=origin,
+            verification=verification,
+            newcomers=leading.newcomers if now_ms - leading.elected_ms < NEW_LEADER_MS and leading.leader_epoch > 0 else None,
+        )
+        if not appended.duplicate:
+            self._grown(leading, appended, now_ms, brokers)
+        return appended
+
+    def append_gathered(self, batches: Sequence[CheckedBatch], now_ms: int, now_wall_ms: int, brokers: Brokers) -> Appended:
+        """Append the batches of several clients, and wake the waiting fetches. Raises as `require_leader` and `Log.append_gathered`."""
+        leading = self.require_leader()
+        appended = self.log.append_gathered(batches, leading.leader_epoch, now_wall_ms)
+        self._grown(leading, appended, now_ms, brokers)
+        return appended
+
+    def _grown(self, leading: LeaderState, appended: Appended, now_ms: int, brokers: Brokers) -> None:
+        """Count what was appended, wake the fetches that wait for it, and advance the high watermark if possible."""
+        first_offset, end_offset, size_bytes = appended.first_offset, appended.last_offset + 1, appended.size_bytes
+        self.records_in += end_offset - first_offset
+        self.bytes_in += size_bytes
+        self.committed_bytes.appended(end_offset, size_bytes)
+        if self._follower_waits:
+            for waiter, place in self._follower_waits:
+                waiter.log_grows(place, leading, first_offset)
+            self.purgatory.data_arrived(self._follower_waits, size_bytes)
+        if len(leading.maximal_isr) == 1:  # Otherwise a follower's fetch moves the high watermark, not the append.
+            self.advance_high_watermark(now_ms=now_ms, brokers=brokers)
+        elif not self.log.is_settled:
+            self._on_unsettled(self)
+
+    def wait_for_acks(self, appended: Appended, *, timeout_ms: int) -> asyncio.Future[Appended]:
+        """Return a future that is done when the high watermark passes `appended`. See AckWaits.add."""
+        return self.ack_waits.add(appended, end_offset=appended.end_offset, timeout_ms=timeout_ms, has_enough_replicas=self.has_enough_replicas)
+
+    def wait_for_disk(self, appended: Appended, *, timeout_ms: int) -> asyncio.Future[Appended]:
+        """Return a future that is done when `appended` may be acknowledged by this replica alone (acks=1)."""
+        return self.disk_waits.add(appended, end_offset=appended.end_offset, timeout_ms=timeout_ms, has_enough_replicas=lambda: True)
+
+    def synced(self, *, now_ms: int, brokers: Brokers) -> None:
+        """More records are on disk. Answer the requests that waited for that."""
+        self.disk_waits.release(self.log.settled_offset)
+        self.advance_high_watermark(now_ms=now_ms, brokers=brokers)
+
+    def has_enough_replicas(self) -> bool:
+        return self.leading is None or self.leading.has_enough_replicas(self.min_insync_replicas)
+
+    def advance_high_watermark(self, *, now_ms: int, brokers: Brokers) -> bool:
+        """Advance the high watermark if possible, and answer the requests that wait for it. Return True if it moved."""
+        leading, log = self.leading, self.log
+        if leading is None:
+            return False
+        settled_offset = log.log_end_offset
+        if not log.is_settled:
+            self._on_unsettled(self)
+            settled_offset = log.settled_offset
+        before = leading.high_watermark
+        if not leading.advance(
+            leader_end_offset=log.log_end_offset,
+            settled_offset=settled_offset,
+            min_insync_replicas=self.min_insync_replicas,
+            now_ms=now_ms,
+            brokers=brokers,
+        ):
+            return False
+        self.ack_waits.release(leading.high_watermark)
+        size_bytes = self.committed_bytes.committed(leading.high_watermark)
+        if self._consumer_waits or self._stable_waits or self.log.producers.changes or self.on_change is not None:
+            self.committed(before, leading.high_watermark, size_bytes)
+        if self._follower_waits:
+            self.purgatory.mark_stale(self._follower_waits)
+        return True
+
+    def committed(self, before: Offset, high_watermark: Offset, size_bytes: int) -> None:
+        """Answer the consumers that wait for records. `size_bytes` is what the high watermark has passed since `before`."""
+        size_bytes = max(size_bytes, 1)  # Records from before the election are not counted.
+        if self._consumer_waits:
+            self.purgatory.data_arrived(self._consumer_waits, size_bytes)
+        producers = self.log.producers
+        if self._stable_waits:
+            stable_before = producers.transactions.stable_offset(before)
+            if producers.transactions.stable_offset(high_watermark) == stable_before:
+                self.purgatory.mark_stale(self._stable_waits)
+            elif stable_before == before:
+                self.purgatory.data_arrived(self._stable_waits, size_bytes)
+            else:  # A transaction has ended. Its records were not counted.
+                self.purgatory.wake_all(self._stable_waits)
+        if producers.changes:
+            producers.committed(high_watermark)
+        if self.on_change is not None:
+            self.on_change()
+
+    def rewound(self) -> None:
+        """Records below the high watermark were truncated or replaced, as after an unclean election."""
+        self.rewind_count += 1
+        if self.on_change is not None:
+            self.on_change()
+
+    def delete_records(self, offset: Offset, *, timeout_ms: int, brokers: Brokers) -> Offset | asyncio.Future[Offset]:
+        """Delete all records below `offset` (-1: the high watermark). The followers do the same after their next fetch.
+
+        Return the low watermark if it has reached the offset, otherwise a future of it; see DeleteWaits.add.
+        Raises PolicyViolation, OffsetOutOfRange. Source: KIP-107.
+        """
+        leading = self.require_leader()
+        if not self.log.config.deletes:
+            raise PolicyViolation(f"records of {self.name} can't be deleted: its cleanup.policy is {self.log.config.cleanup_policy}")
+        offset = leading.high_watermark if offset == HIGH_WATERMARK else offset
+        if not 0 <= offset <= leading.high_watermark:
+            raise OffsetOutOfRange(f"offset {offset} of {self.name} is not between 0 and the high watermark {leading.high_watermark}")
+        self.advance_start(offset)
+        low_watermark = leading.low_watermark(log_start_offset=self.log.earliest_offset, brokers=brokers)
+        return low_watermark if low_watermark >= offset else self.delete_waits.add(offset, timeout_ms=timeout_ms)
+
+    def advance_start(self, offset: Offset) -> None:
+        """Let the log begin at `offset`, unless it begins later, and tell those who fetch it."""
+        if self.log.advance_log_start(offset):
+            self._mark_consumers_stale()
+            self.purgatory.wake_all(self._follower_waits)
+
+    def low_watermark_moved(self, brokers: Brokers) -> None:
+        """Answer DeleteRecords requests that wait for the low watermark: a follower's log start moved, or a broker was fenced."""
+        if self.leading is not None and len(self.delete_waits):
+            self.delete_waits.release(self.leading.low_watermark(log_start_offset=self.log.earliest_offset, brokers=brokers))
+
+    # --- Reading ---
+
+    def check_fetch(self, target: FetchTarget) -> EpochEnd | None:
+        """Return where the fetcher's log diverges from this one, or None. Raises OffsetOutOfRange. Source: KIP-595."""
+        log, offset, last_epoch = self.log, target.fetch_offset, target.last_fetched_epoch
+        if last_epoch != NO_LEADER_EPOCH:
+            epoch, end_offset = log.end_offset_for_epoch(last_epoch)
+            if epoch == NO_LEADER_EPOCH:
+                raise OffsetOutOfRange(f"the log of {self.name} has no leader epoch {last_epoch}")
+            if offset >= log.earliest_offset and (epoch < last_epoch or end_offset < offset):
+                return EpochEnd(epoch, end_offset)
+        if not log.earliest_offset <= offset <= log.log_end_offset:
+            raise OffsetOutOfRange(f"offset {offset} of {self.name} is not between {log.earliest_offset} and {log.log_end_offset}")
+        return None
+
+    def readable_end(self, limits: FetchLimits) -> Offset:
+        """Return how far a fetch may read: for a follower to the log end."""
+        if limits.replica_id >= 0:
+            return self.log.log_end_offset
+        return self.last_stable_offset if limits.isolation is READ_COMMITTED else (self.leading or self.role).high_watermark
+
+    def read(self, target: FetchTarget, limits: FetchLimits, *, size_bytes_max: int, minimum_one_batch: bool) -> Buffer | None:
+        """Read as many batches as `limits` allow. Return None if they are not in memory."""
+        end_offset = self.readable_end(limits)
+        if target.fetch_offset >= end_offset or (size_bytes_max <= 0 and not minimum_one_batch):
+            return b""
+        return self.log.read(target.fetch_offset, size_bytes_max=size_bytes_max, end_offset=end_offset, minimum_one_batch=minimum_one_batch)
+
+    def fetched(self, records: Records, diverging: EpochEnd | None = None) -> Fetched:
+        log, role = self.log, self.leading or self.following
+        assert role is not None
+        mark, log_start_offset, transactions = role.high_watermark, log.earliest_offset, log.producers.transactions
+        stable_offset = self.last_stable_offset if transactions.starts or transactions.steps else mark
+        if len(records) or diverging is not None:
+            return Fetched(OK, mark, stable_offset, log_start_offset, records, diverging)
+        nothing = self._nothing  # Reused, since most partitions of a follower's fetch have nothing new.
+        if nothing.high_watermark != mark or nothing.log_start_offset != log_start_offset or nothing.last_stable_offset != stable_offset:
+            nothing = self._nothing = Fetched(OK, mark, stable_offset, log_start_offset)
+        return nothing
+
+    async def list_offset(self, timestamp_ms: int, *, isolation: Isolation, is_follower: bool, search: Search | None = None) -> TimestampedOffset:
+        """See ReplicaManager.list_offset. `search` finds a time in a tiered log. Raises OffsetNotAvailable, NotLeaderOrFollower."""
+        log, leading = self.log, self.require_leader()
+        if timestamp_ms in (EARLIEST_TIMESTAMP_MS, EARLIEST_LOCAL_TIMESTAMP_MS):
+            offset = log.earliest_offset if timestamp_ms == EARLIEST_TIMESTAMP_MS else log.log_start_offset
+            return TimestampedOffset(offset, NO_TIMESTAMP, log.epochs.epoch_at(offset))
+        if timestamp_ms == LATEST_TIMESTAMP_MS:
+            end_offset = log.log_end_offset if is_follower else self._require_end_offset(leading, isolation)
+            return TimestampedOffset(end_offset, NO_TIMESTAMP, leading.leader_epoch)
+        if search is not None:
+            found = await search(self, None if timestamp_ms == MAX_TIMESTAMP_MS else timestamp_ms)
+        elif timestamp_ms == MAX_TIMESTAMP_MS:
+            found = await timestamps.offset_of_max_timestamp(log)
+        else:
+            found = await timestamps.offset_for_timestamp(log, timestamp_ms)
+        if self.require_leader() is not leading:
+            raise NotLeaderOrFollower(f"the leader of {self.name} changed meanwhile")
+        if not is_follower and (found is None or found.offset >= self._end_offset(isolation)):
+            self._require_end_offset(leading, isolation)
+            found = None
+        if found is None:
+            return TimestampedOffset(UNKNOWN_OFFSET, NO_TIMESTAMP, NO_LEADER_EPOCH)
+        return TimestampedOffset(found.offset, found.timestamp_ms, found.leader_epoch)
+
+    def _end_offset(self, isolation: Isolation) -> Offset:
+        return self.last_stable_offset if isolation is Isolation.READ_COMMITTED else self.high_watermark
+
+    def _require_end_offset(self, leading: LeaderState, isolation: Isolation) -> Offset:
+        """Return the end offset for clients. A new leader does not know it at once: the previous one may have shown a higher one."""
+        if leading.high_watermark < leading.epoch_start_offset:
+            raise OffsetNotAvailable(f"the high watermark of {self.name} lags behind the start of leader epoch {leading.leader_epoch}")
+        return self._end_offset(isolation)
+
+    def end_offset_for_epoch(self, epoch: LeaderEpoch) -> EpochEnd:
+        found = EpochEnd(*self.log.end_offset_for_epoch(epoch))
+        return found if found.epoch != NO_LEADER_EPOCH else UNKNOWN_EPOCH_END
+
+    def delete_old_segments(self, now_wall_ms: int) -> bool:
+        """Delete segments by the topic's retention, but nothing above the high watermark. Return True if the log start moved."""
+        start_offset = self.log.earliest_offset
+        self.log.delete_old_segments(now_wall_ms, self.high_watermark)
+        if self.log.earliest_offset == start_offset:
+            return False
+        self._mark_consumers_stale()
+        self.purgatory.mark_stale(self._follower_waits)
+        return True

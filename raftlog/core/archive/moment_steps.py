@@ -1,0 +1,74 @@
+"""What the keeper asks the brokers while it records a moment, and what they answer.
+
+Both travel in DescribeConfigs, like the broker's reports to the doctor. The question is the name of a config. The answer is MessagePack
+in Base64, divided over as many values as it needs.
+"""
+
+from __future__ import annotations
+
+import base64
+import enum
+from collections.abc import Iterable
+from typing import Final
+
+import msgspec
+from msgspec import Struct
+
+from raftlog.core.archive.moments import Cut, MomentId
+from raftlog.ids import Offset
+from raftlog.protocol.archive_report import MOMENT_CONFIG_PREFIX
+
+VALUE_CHARACTERS_MAX: Final = 30_000  # A string of the protocol has at most 32,767 bytes.
+
+
+class Step(enum.Enum):
+    LOOK = "look"  # Learn the oldest and the newest moment, and say whether another one is needed.
+    PAUSE = "pause"  # Hold back commits, and wait for the markers of earlier ones.
+    REFERENCES = "references"  # Note the start offsets, and the ends of the groups' logs.
+    RECORDS = "records"  # Note the ends of all other logs, except for the schemas.
+    RESUME = "resume"  # Note the ends of the schemas, let commits continue, and begin to upload.
+    COLLECT = "collect"  # Return the cuts, once the archive has their records.
+    CANCEL = "cancel"
+    REQUEST = "request"  # To the keeper: record a moment now, if anything has changed.
+    OUTCOME = "outcome"  # To the keeper: say what has become of a request.
+
+
+class Question(Struct, frozen=True, omit_defaults=True):
+    step: Step
+    moment: MomentId | None = None  # The one that is being recorded. With LOOK: the newest one.
+    oldest: MomentId | None = None  # Only with LOOK.
+    look_number: int = 0  # Only with OUTCOME: the answer to the request.
+    metadata_offset: Offset = 0  # Only with COLLECT: that of the moment's metadata.
+
+    def encode(self) -> str:
+        return MOMENT_CONFIG_PREFIX + msgspec.json.encode(self).decode()
+
+    @classmethod
+    def decode(cls, name: str) -> Question:
+        """Raises ValueError."""
+        try:
+            return msgspec.json.decode(name.removeprefix(MOMENT_CONFIG_PREFIX), type=cls)
+        except (msgspec.DecodeError, RecursionError) as error:
+            raise ValueError(f"it is no step of a moment: {error}") from None
+
+
+class Answer(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    metadata_offset: Offset = 0  # How far the broker knows the metadata.
+    waiting_ms: int = 0  # To LOOK: for how long changes have waited for a moment.
+    obstacle: str = ""  # Why this moment can't be completed.
+    holder: str = ""  # To COLLECT and OUTCOME: what the broker is still waiting for.
+    cuts: list[Cut] = []
+    look_number: int = 0  # To REQUEST: the keeper's next look, which serves it.
+
+    def encode(self) -> list[str]:
+        text = base64.b64encode(msgspec.msgpack.encode(self)).decode()
+        starts = range(0, len(text), VALUE_CHARACTERS_MAX)
+        return [text[start : start + VALUE_CHARACTERS_MAX] for start in starts]
+
+    @classmethod
+    def decode(cls, values: Iterable[str]) -> Answer:
+        """Raises ValueError."""
+        try:
+            return msgspec.msgpack.decode(base64.b64decode("".join(values)), type=cls)
+        except (msgspec.DecodeError, RecursionError) as error:
+            raise ValueError(f"it has not answered the step of a moment: {error}") from None

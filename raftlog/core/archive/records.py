@@ -1,0 +1,141 @@
+"""Kafka's records in `__remote_log_metadata`, and the partition that has those of a log.
+
+A record has no key. Its value is three varints (frame version 1, type, version 0) and a body in flexible encoding.
+Source: KIP-405; Kafka's `storage/src/main/resources/message/RemoteLog*.json`.
+"""
+
+from __future__ import annotations
+
+import struct
+import uuid
+from collections.abc import Mapping
+from typing import Annotated, Any, Final, TypeAlias
+
+from msgspec import Struct
+
+from raftlog.core.archive.segments import RemoteName, RemoteSegment, SegmentState
+from raftlog.ids import NodeId
+from raftlog.protocol.declarations import Bool, Bytes, Int8, Int32, Int64, Layout, String, Uuid, Versions
+from raftlog.protocol.primitives import UNREADABLE
+
+FRAME_VERSION: Final = 1
+_WORD: Final = 0xFFFFFFFF
+_MURMUR_FACTOR: Final = 0x5BD1E995
+_MURMUR_SEED: Final = 0x9747B28C
+
+
+class PartitionEntry(Struct, frozen=True):
+    name: String
+    id: Uuid
+    partition: Int32
+
+
+class SegmentId(Struct, frozen=True):
+    partition: PartitionEntry
+    id: Uuid
+
+    @property
+    def name(self) -> RemoteName:
+        return RemoteName(self.partition.name, self.partition.id, self.partition.partition)
+
+
+class EpochEntry(Struct, frozen=True):
+    leader_epoch: Int32
+    offset: Int64
+
+
+class SegmentAdded(Struct, frozen=True, kw_only=True):
+    """RemoteLogSegmentMetadataRecord: the copy of a segment has started."""
+
+    segment_id: SegmentId
+    start_offset: Int64
+    last_offset: Int64
+    broker_id: Int32
+    max_timestamp_ms: Int64
+    event_timestamp_ms: Int64
+    epochs: tuple[EpochEntry, ...]
+    size_bytes: Int32
+    custom_metadata: Bytes | None = None
+    state: Int8 = SegmentState.COPY_STARTED.value
+    has_no_aborted: Annotated[Bool, Versions(tag=0)] = False
+
+    @property
+    def segment(self) -> RemoteSegment:
+        epochs = tuple(sorted((entry.leader_epoch, entry.offset) for entry in self.epochs))
+        offsets = (self.start_offset, self.last_offset + 1)
+        return RemoteSegment(self.segment_id.id.bytes, *offsets, self.size_bytes, self.max_timestamp_ms, self.event_timestamp_ms, epochs)
+
+
+class SegmentUpdated(Struct, frozen=True, kw_only=True):
+    """RemoteLogSegmentMetadataUpdateRecord: a segment has its next state."""
+
+    segment_id: SegmentId
+    broker_id: Int32
+    event_timestamp_ms: Int64
+    custom_metadata: Bytes | None = None
+    state: Int8
+
+
+class PartitionDeleted(Struct, frozen=True, kw_only=True):
+    """RemotePartitionDeleteMetadataRecord. Kafka declares it, but never writes it."""
+
+    partition: PartitionEntry
+    broker_id: Int32
+    event_timestamp_ms: Int64
+    state: Int8
+
+
+RemoteRecord: TypeAlias = SegmentAdded | SegmentUpdated | PartitionDeleted
+_TYPES: Final = (SegmentAdded, SegmentUpdated, PartitionDeleted)
+_LAYOUTS: Final[Mapping[bytes, Layout[Any]]] = {bytes((FRAME_VERSION, number, 0)): Layout(cls, 0) for number, cls in enumerate(_TYPES)}
+
+
+def added(name: RemoteName, segment: RemoteSegment, *, broker_id: NodeId, has_aborted: bool) -> SegmentAdded:
+    return SegmentAdded(
+        segment_id=_segment_id(name, segment),
+        start_offset=segment.start_offset,
+        last_offset=segment.end_offset - 1,
+        broker_id=broker_id,
+        max_timestamp_ms=segment.max_timestamp_ms,
+        event_timestamp_ms=segment.started_ms,
+        epochs=tuple(EpochEntry(*entry) for entry in segment.epochs),
+        size_bytes=segment.size_bytes,
+        has_no_aborted=not has_aborted,
+    )
+
+
+def updated(name: RemoteName, segment: RemoteSegment, state: SegmentState, *, broker_id: NodeId, now_ms: int) -> SegmentUpdated:
+    return SegmentUpdated(segment_id=_segment_id(name, segment), broker_id=broker_id, event_timestamp_ms=now_ms, state=state.value)
+
+
+def _segment_id(name: RemoteName, segment: RemoteSegment) -> SegmentId:
+    return SegmentId(PartitionEntry(*name), uuid.UUID(bytes=segment.id))
+
+
+def encode(record: RemoteRecord) -> bytes:
+    out = bytearray((FRAME_VERSION, _TYPES.index(type(record)), 0))
+    _LAYOUTS[bytes(out)].write(out, record)
+    return bytes(out)
+
+
+def decode(value: bytes) -> RemoteRecord:
+    """Raises ValueError for a value that is no such record."""
+    layout = _LAYOUTS.get(value[:3])
+    if layout is None:
+        raise ValueError("its type or version is unknown")
+    try:
+        record: RemoteRecord = layout.read(value, 3)[0]
+    except UNREADABLE as error:
+        raise ValueError(f"it is damaged: {error}") from None
+    return record
+
+
+def metadata_partition(name: RemoteName, partition_count: int) -> int:
+    """Return the partition of `__remote_log_metadata` for a log: murmur2 of Java's hash of the topic id's two halves and the index."""
+    code = 1
+    for half in reversed(struct.unpack(">QQ", name.topic_id.bytes)):
+        code = 31 * code + ((half ^ half >> 32) & _WORD)
+    word = int.from_bytes(((31 * code + name.partition) & _WORD).to_bytes(4, "big"), "little") * _MURMUR_FACTOR & _WORD
+    code = (_MURMUR_SEED ^ 4) * _MURMUR_FACTOR & _WORD ^ (word ^ word >> 24) * _MURMUR_FACTOR & _WORD
+    code = (code ^ code >> 13) * _MURMUR_FACTOR & _WORD
+    return int((code ^ code >> 15) & _WORD >> 1) % partition_count

@@ -1,0 +1,232 @@
+"""The cluster's metadata in the archive: its states below `raftlog/state/`, and the notes of deleted topics below `raftlog/deleted/`.
+
+Both have one format. The envelope's content is a zlib stream of items that each follow their length: the `Head` as MessagePack, then
+Kafka's metadata records. A note has the records of one topic. The object with the highest stamp counts.
+"""
+
+from __future__ import annotations
+
+import re
+import struct
+import zlib
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
+from typing import Final, NamedTuple
+from uuid import UUID
+
+import msgspec
+from msgspec import Struct
+from msgspec.structs import replace
+
+from raftlog.config.archive import CLAIM_SETTING
+from raftlog.config.node import KEYS, Settings, key_of
+from raftlog.config.types import text_of
+from raftlog.core.archive.envelope import seal, unseal
+from raftlog.core.archive.progress import Progress
+from raftlog.core.controller.topics import check_topic_name
+from raftlog.core.metadata import records as r
+from raftlog.core.metadata.entities import EMPTY, Topic
+from raftlog.core.metadata.image import NOTHING, MetadataImage, partition_record
+from raftlog.core.metadata.replay import Replay
+from raftlog.environment import Buffer
+from raftlog.errors import InvalidTopic, ObjectDamaged, RaftlogError
+from raftlog.ids import CLAIM_CONFIG_PREFIX, METADATA_TOPIC, Offset, TopicId, TopicName
+
+STATES: Final = "raftlog/state/"
+DELETED: Final = "raftlog/deleted/"
+VERSION: Final = 1
+RECORDS_PER_SLICE: Final = 50  # About a millisecond.
+INFLATED_BYTES: Final = 2**16  # So much is decompressed at a time.
+ITEM_BYTES_MAX: Final = 64 * 2**20  # The largest item is the head of a note, with about 500 bytes for each partition.
+ITEMS_BYTES_MAX: Final = 2**30  # A partition needs about 150 bytes.
+
+# A state has the settings that decide about records, groups and rights. Those about the machines and the number of replicas stay behind.
+_CARRIED: Final = re.compile(
+    r"(log|offsets?|transaction(al)?|group|share|compression|errors|remote|producer|message|unclean|authorizer|super|schema)\..*"
+    r"|num\.partitions|auto\.create\..*|delete\.topic\..*|allow\.everyone\..*|archive\.(interval|history|exclude|deleted|schemas)\..*"
+)
+_NOT_CARRIED: Final = re.compile(r"log\.dirs?|.*\.replication\.factor|.*\.min\.isr")
+
+_LENGTH: Final = struct.Struct(">I")
+_STAMP: Final = "([0-9]{10})-([0-9]{20})-([0-9]{20})"
+_STATE_KEY: Final = re.compile(re.escape(STATES) + _STAMP)
+_NOTE_KEY: Final = re.compile(re.escape(DELETED) + _STAMP + "-([0-9a-f]{32})")
+
+
+class Stamp(NamedTuple):
+    """When an object was written: under which link of the owners' chain, and at which offset of the metadata log."""
+
+    generation: int
+    link: int
+    offset: Offset
+
+    def __str__(self) -> str:
+        return f"{self.generation:010d}-{self.link:020d}-{self.offset:020d}"
+
+
+class Head(Struct, frozen=True, kw_only=True):
+    cluster_id: str
+    stamp: Stamp
+    written_ms: int
+    left_out: tuple[str, ...] = ()  # The names of the dynamic broker configs that are secret.
+    settings: dict[str, str] = {}  # In a state: those of its writer that a restored cluster needs, unless they have their defaults.
+    has_moments: bool = False  # In a state: all brokers keep what the moments in the archive need.
+    is_deleted: bool = False  # In a note: a request has deleted the topic. Otherwise it is only missing, and its objects stay.
+    progress: tuple[Progress, ...] = ()  # In a note: the brokers' last reports on the topic, which they soon delete.
+
+
+class State(NamedTuple):
+    """The metadata of a cluster, without its controllers and its secret broker configs."""
+
+    head: Head
+    image: MetadataImage
+
+
+class DeletedTopic(NamedTuple):
+    """A topic that has left the cluster, as it was last seen. It has no partitions if it can't be restored any more."""
+
+    head: Head
+    topic: Topic
+    configs: Mapping[str, str]
+
+    @property
+    def key(self) -> str:
+        return f"{DELETED}{self.head.stamp}-{self.topic.topic_id.hex}"
+
+
+def state_key(stamp: Stamp) -> str:
+    return f"{STATES}{stamp}"
+
+
+def state_stamp(key: str) -> Stamp | None:
+    match = _STATE_KEY.fullmatch(key)
+    return None if match is None else Stamp(*map(int, match.groups()))
+
+
+def note_topic_id(key: str) -> TopicId | None:
+    match = _NOTE_KEY.fullmatch(key)
+    return None if match is None else UUID(match[4])
+
+
+# --- Writing ---
+
+
+def is_archived(name: str) -> bool:
+    """Return True if states have this dynamic broker config. As in Kafka, one of an unknown name counts as a password."""
+    key = key_of(name)
+    return key is not None and not key.is_sensitive and name != CLAIM_SETTING
+
+
+def is_carried(name: str) -> bool:
+    """Return True if states have this setting."""
+    return name in KEYS and is_archived(name) and _CARRIED.fullmatch(name) is not None and _NOT_CARRIED.fullmatch(name) is None
+
+
+def carried_settings(settings: Settings) -> dict[str, str]:
+    """Return the value for `Head.settings`."""
+    values = ((name, getattr(settings, key.field), key.default) for name, key in KEYS.items() if key.field and is_carried(name))
+    return {name: text_of(value) or "" for name, value, default in values if value != default}
+
+
+def encode_state(head: Head, image: MetadataImage) -> Generator[None, None, bytes]:
+    """Works in slices."""
+    names = {name for node in ("", *map(str, image.brokers)) for name in image.configs.get((r.RESOURCE_BROKER, node), EMPTY)}
+    left_out = sorted(name for name in names if not is_archived(name) and name != CLAIM_SETTING and not name.startswith(CLAIM_CONFIG_PREFIX))
+    return _encode(replace(head, left_out=tuple(left_out)), _state_records(image))
+
+
+def encode_note(note: DeletedTopic) -> Generator[None, None, bytes]:
+    """Works in slices."""
+    return _encode(note.head, _topic_records(note.topic, note.configs))
+
+
+def _state_records(image: MetadataImage) -> Iterator[r.MetadataRecord]:
+    """Unlike in a snapshot, topics and configs are not sorted: that would take too long for one slice."""
+    yield from replace(image, controllers=EMPTY, topics=NOTHING, configs=EMPTY, transaction=None).snapshot_records()
+    for topic in image.topics.values():
+        yield from _topic_records(topic, EMPTY)
+    for (kind, resource), values in image.configs.items():
+        for name, value in values.items():
+            if kind != r.RESOURCE_BROKER or is_archived(name):
+                yield r.ConfigRecord(resource_type=kind, resource_name=resource, name=name, value=value)
+
+
+def _topic_records(topic: Topic, configs: Mapping[str, str]) -> Iterator[r.MetadataRecord]:
+    yield r.TopicRecord(name=topic.name, topic_id=topic.topic_id)
+    for index, partition in topic.partitions.items():
+        yield partition_record(topic.topic_id, index, partition)
+    for name, value in configs.items():
+        yield r.ConfigRecord(resource_type=r.RESOURCE_TOPIC, resource_name=topic.name, name=name, value=value)
+
+
+def _encode(head: Head, records: Iterable[r.MetadataRecord]) -> Generator[None, None, bytes]:
+    deflater, first = zlib.compressobj(1), msgspec.msgpack.encode(head)
+    content = bytearray(deflater.compress(_LENGTH.pack(len(first)) + first))
+    for count, record in enumerate(records, 1):
+        item = r.encode(record)
+        content += deflater.compress(_LENGTH.pack(len(item)) + item)
+        if count % RECORDS_PER_SLICE == 0:
+            yield
+    return seal(content + deflater.flush(), version=VERSION)
+
+
+# --- Reading ---
+
+
+def is_topic_name(name: str) -> bool:
+    """Return True if a cluster can have a topic of this name."""
+    try:
+        check_topic_name(name)
+    except InvalidTopic:
+        return False
+    return name != METADATA_TOPIC
+
+
+def decode_state(key: str, sealed: Buffer, *, only: Callable[[TopicId], bool] | None = None) -> Generator[None, None, State]:
+    """Works in slices. With `only`, the image has nothing but the topics that it accepts. Raises ObjectDamaged, NewerFormat."""
+    items, replay = _items(unseal(key, sealed, version=VERSION)), Replay(MetadataImage())
+    kept: set[TopicId | TopicName] = set()
+
+    def is_kept(record: r.MetadataRecord) -> bool:
+        if isinstance(record, r.TopicRecord) and not is_topic_name(record.name):  # The name becomes a part of paths and keys.
+            raise ObjectDamaged(f"{record.name!r} is not the name of a topic")
+        if only is None:
+            return True
+        if isinstance(record, r.TopicRecord) and only(record.topic_id):
+            kept.update((record.topic_id, record.name))
+        if isinstance(record, r.ConfigRecord):
+            return record.resource_type == r.RESOURCE_TOPIC and record.resource_name in kept
+        return isinstance(record, r.TopicRecord | r.PartitionRecord) and record.topic_id in kept
+
+    try:
+        head = msgspec.msgpack.decode(next(items, b""), type=Head)
+        skipped = r.NoOpRecord()  # It counts towards the slice.
+        yield from replay.add_in_slices(record if is_kept(record) else skipped for record in map(r.decode, items))
+    except (msgspec.DecodeError, zlib.error, RecursionError, RaftlogError) as error:
+        raise ObjectDamaged(f"{key} in the archive can't be read: {error}") from None
+    return State(head, replay.image(offset=head.stamp.offset, epoch=0))
+
+
+def decode_note(key: str, sealed: Buffer) -> Generator[None, None, DeletedTopic]:
+    """Works in slices. Raises ObjectDamaged, NewerFormat."""
+    head, image = yield from decode_state(key, sealed)
+    for topic in image.topics.values():
+        if (note := DeletedTopic(head, topic, image.topic_configs(topic.name))).key == key:
+            return note
+    raise ObjectDamaged(f"{key} in the archive is damaged: it has the content of another object")
+
+
+def _items(content: bytes) -> Iterator[bytes]:
+    inflater, rest, size_bytes = zlib.decompressobj(), bytearray(), 0
+    for start in range(0, len(content), INFLATED_BYTES):
+        part = content[start : start + INFLATED_BYTES]
+        while inflated := inflater.decompress(part, INFLATED_BYTES):
+            part = inflater.unconsumed_tail
+            rest += inflated
+            size_bytes += len(inflated)
+            if len(rest) > ITEM_BYTES_MAX or size_bytes > ITEMS_BYTES_MAX:
+                raise zlib.error("its content is too large")
+            while len(rest) >= _LENGTH.size and len(rest) >= (end := _LENGTH.size + _LENGTH.unpack_from(rest)[0]):
+                yield bytes(rest[_LENGTH.size : end])
+                del rest[:end]
+    if rest or not inflater.eof:
+        raise zlib.error("it ends too early")

@@ -1,0 +1,33 @@
+"""Every record of a log, in its order: for a state that exists already, or whose records add to earlier ones. See also `latest_per_key.py`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from raftlog.core.log.replay.latest_per_key import KeyedRecord
+from raftlog.ids import Offset, ProducerId
+from raftlog.protocol.batches import NO_PRODUCER_ID, BatchHeader, iterate_records
+from raftlog.protocol.control_records import ControlType, control_type_of
+
+
+class TransactionEnd(NamedTuple):
+    """The marker of a producer's transaction."""
+
+    producer_id: ProducerId
+    committed: bool
+
+
+def records_of(header: BatchHeader, batch: memoryview, *, content_bytes_max: int) -> Iterator[KeyedRecord | TransactionEnd]:
+    """Yield each record of a batch, or the end of a transaction. Raises as `iterate_records`."""
+    producer_id = header.producer_id if header.is_transactional else NO_PRODUCER_ID
+    for record in iterate_records(batch, size_bytes_max=content_bytes_max):
+        if header.is_control:
+            yield TransactionEnd(header.producer_id, control_type_of(record) == ControlType.COMMIT)
+        else:
+            yield KeyedRecord(record.offset, record.key or b"", record.value, producer_id)
+
+
+def is_next(header: BatchHeader, offset: Offset) -> bool:
+    """True if the batch begins at `offset` and has all its records. Compaction leaves a gap for each record that it removes."""
+    return header.base_offset == offset and header.end_offset == offset + header.record_count

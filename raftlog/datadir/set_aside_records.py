@@ -1,0 +1,271 @@
+"""Reads records that a replica has set aside, and finds out which of them a partition still lacks. For `raftlog log restore` and `doctor`.
+
+The node may be running. Records are recognised by timestamp, key, value and headers, so that it does not matter who has written them
+again: an earlier run, a run with the copy of another replica, or the producer itself.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import hashlib
+import os
+import time
+from collections import Counter, defaultdict
+from collections.abc import Callable, Container, Iterable, Iterator
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+import msgspec
+
+from raftlog.datadir.unpacking import unpack
+from raftlog.errors import CorruptMessage, MessageTooLarge, StorageError
+from raftlog.ids import LeaderEpoch, Offset, ProducerId, TopicPartition
+from raftlog.protocol.batches import BatchHeader, Record
+from raftlog.protocol.control_records import ControlType, control_type_of
+from raftlog.storage.directories import set_aside_logs
+from raftlog.storage.directories.set_aside_logs import Aside
+from raftlog.storage.disk.files import OsFiles
+from raftlog.storage.segments.scanning import Scan
+from raftlog.system.files import absolute_path, native_path, open_file
+from raftlog.text.display import size_text
+
+Batches = Iterable[tuple[BatchHeader, memoryview]]
+
+GAPS_SHOWN_MAX: Final = 5
+
+
+class StoredAside(NamedTuple):
+    """A directory with records that were set aside."""
+
+    path: str
+    about: Aside
+    is_restored: bool
+
+    @classmethod
+    def at(cls, path: str) -> StoredAside:
+        """Raises StorageError if it is no such directory."""
+        path, files = absolute_path(path), OsFiles()
+        if not os.path.isdir(native_path(path)):
+            raise StorageError(f"{path}: no such directory; run the command on the machine of the broker that has set the records aside")
+        if not set_aside_logs.is_aside(path) and not files.exists(f"{path}/{set_aside_logs.DESCRIPTION}"):
+            raise StorageError(f"{path} has no records that were set aside; `raftlog doctor` names the directories that have")
+        return cls(path, set_aside_logs.read(files, path, now_ms=time.time_ns() // 1_000_000), set_aside_logs.is_restored(files, path))
+
+    def siblings(self) -> list[StoredAside]:
+        """Return all directories of this partition in the same place that can be read."""
+        found = []
+        with contextlib.suppress(StorageError):
+            for path in paths_in(os.path.dirname(self.path)):
+                with contextlib.suppress(StorageError):
+                    found.append(StoredAside.at(path))
+        return [each for each in found if each.about.name == self.about.name]
+
+    def batches(self, damages: dict[str, str]) -> Batches:
+        """Yield the batches that can be read. `damages` gets the files whose rest can't be. Raises OSError, StorageError."""
+        for path in segments_in(self.path):
+            with open(path, "rb", opener=open_file) as file:
+                scan = Scan(0, os.fstat(file.fileno()).st_size, crc=True)
+                while (wanted := scan.wanted()) is not None:
+                    file.seek(wanted[0])
+                    yield from ((header, batch) for _, header, batch in scan.feed(file.read(wanted[1])))
+            if scan.problem is not None:
+                damages[path] = f"damaged at byte {scan.position}: {scan.problem}"
+
+    def shortage(self) -> str | None:
+        """Say what is missing if the segments are smaller than they were. Gaps alone prove nothing: compaction leaves some."""
+        about, size_bytes = self.about, set_aside_logs.size_of(OsFiles(), self.path)
+        if size_bytes >= about.size_bytes:
+            return None
+        gaps: list[str] = []
+        offset = about.start_offset
+        for header, _ in self.batches({}):
+            if header.base_offset > offset and len(gaps) <= GAPS_SHOWN_MAX:
+                gaps.append(f"{offset} to {header.base_offset - 1}")
+            offset = max(offset, header.end_offset)
+        if offset < about.end_offset or not gaps:
+            gaps.append(f"{offset} to {about.end_offset - 1 if offset < about.end_offset else 'the end'}")
+        shown = ", ".join(gaps[:GAPS_SHOWN_MAX]) + (" and more" if len(gaps) > GAPS_SHOWN_MAX else "")
+        return f"has only {size_bytes:,} of its {about.size_bytes:,} bytes, and lacks offsets {shown}"
+
+    def fingerprints(self, *, batch_mib_max: int) -> Iterator[bytes]:
+        """Yield the fingerprint of each record that can be read. Raises OSError, StorageError."""
+        for header, batch in self.batches({}):
+            with contextlib.suppress(CorruptMessage, MessageTooLarge):
+                yield from map(fingerprint, unpack(header, batch, mib_max=batch_mib_max))
+
+    def mark_restored(self, target: TopicPartition) -> None:
+        """End the alarm. Raises StorageError."""
+        mark = {"topic": target.topic, "partition": target.partition, "time_ms": time.time_ns() // 1_000_000}
+        OsFiles().replace(f"{self.path}/{set_aside_logs.RESTORED}", msgspec.json.encode(mark) + b"\n")
+
+    def remove(self) -> None:
+        """Raises StorageError."""
+        asyncio.run(set_aside_logs.remove(OsFiles(), self.path))
+
+
+def discard_records(
+    directories: Iterable[str], *, confirm: Callable[[str], object], on_deleted: Callable[[StoredAside], object] | None = None
+) -> None:
+    """Delete directories with records that were set aside. Raises StorageError before it deletes anything if one is another directory.
+
+    If some records were not restored, `confirm` gets a question first, and must raise an error to refuse.
+    """
+    found = list({stored.path: stored for stored in map(StoredAside.at, directories)}.values())
+    if unrestored := [stored for stored in found if not stored.is_restored]:
+        size = size_text(sum(stored.about.size_bytes for stored in unrestored))
+        confirm(f"Delete {size} of records that were not restored? They may be the last copy.")
+    for stored in found:
+        stored.remove()
+        if on_deleted is not None:
+            on_deleted(stored)
+
+
+def paths_in(log_directory: str) -> list[str]:
+    """Return the directories with records that were set aside. Raises StorageError."""
+    return set_aside_logs.find(OsFiles(), log_directory)
+
+
+def segments_in(directory: str) -> list[str]:
+    """Return the paths of the segments in the directory of a log, oldest first. Raises StorageError."""
+    return set_aside_logs.segments_in(OsFiles(), directory)
+
+
+@dataclass(slots=True, kw_only=True)
+class Counts:
+    """What has become of the records."""
+
+    written: int = 0
+    present: int = 0  # The partition has them already.
+    superseded: int = 0  # The partition is compacted, and has a newer record with the same key.
+    aborted: int = 0
+    undecided: int = 0  # The end of their transaction is not in the files, so they are not written.
+
+
+class _Seen(NamedTuple):
+    """A record of the target, without its value. `place` is None if it says nothing about the record's age."""
+
+    fingerprint: bytes
+    key: bytes | None
+    timestamp_ms: int
+    place: tuple[LeaderEpoch, Offset] | None
+
+
+class Restoration:
+    """Call `see` with the batches of the target, then write what `missing` yields. Keeps about 200 bytes for each record in memory."""
+
+    def __init__(self, stored: StoredAside, *, is_compacted: bool, batch_mib_max: int) -> None:
+        """Read the files once. Raises OSError, CorruptMessage, MessageTooLarge."""
+        self._batch_mib_max = batch_mib_max
+        self.counts = Counts()
+        self.damages: dict[str, str] = {}  # The rest of these files can't be read.
+        self._stored = stored
+        self._is_compacted = is_compacted
+        self._offsets: dict[bytes, Offset] = {}  # The last offset of each fingerprint.
+        self._present = Counter[bytes]()
+        self._newest_ms: dict[bytes | None, int] = {}  # The newest timestamp of each key in the target.
+        self._newest_place: dict[bytes | None, tuple[LeaderEpoch, Offset]] = {}  # The same, if the target is the records' own partition.
+        self._last_present: dict[bytes | None, Offset] = {}  # For each key, the last record of the files that the target has.
+        self._keys: set[bytes | None] = set()
+        self._markers: dict[ProducerId, list[tuple[Offset, bool]]] = defaultdict(list)  # The last first. True: committed.
+        for header, batch in self._stored.batches(self.damages):
+            if header.is_control:
+                if (is_committed := self._outcome(header, batch)) is not None:
+                    self._markers[header.producer_id].append((header.base_offset, is_committed))
+                continue
+            for record in self._records(header, batch):
+                self._offsets[fingerprint(record)] = record.offset
+                if is_compacted:
+                    self._keys.add(record.key)
+        for markers in self._markers.values():
+            markers.reverse()
+
+    def see(self, batches: Batches, *, is_own: bool, set_aside_too: Container[bytes] = ()) -> None:
+        """Note the committed records of the target. Raises CorruptMessage, MessageTooLarge.
+
+        In the records' own partition, the place of a record tells that it is newer, whatever its timestamp. This does not hold for
+        those that came back from other directories: `set_aside_too` has their fingerprints.
+        """
+        ongoing: dict[ProducerId, list[_Seen]] = defaultdict(list)
+        for header, batch in batches:
+            if header.is_control:
+                records = ongoing.pop(header.producer_id, [])
+                self._note(records if self._outcome(header, batch) else ())
+                continue
+            seen = (
+                _Seen(mark, each.key, each.timestamp_ms, (header.leader_epoch, each.offset) if is_own and mark not in set_aside_too else None)
+                for each in unpack(header, batch, mib_max=self._batch_mib_max)
+                if (mark := fingerprint(each)) in self._offsets or each.key in self._keys
+            )
+            if header.is_transactional:
+                ongoing[header.producer_id] += seen
+            else:
+                self._note(seen)
+
+    def _note(self, records: Iterable[_Seen]) -> None:
+        for record in records:
+            offset = self._offsets.get(record.fingerprint)
+            if offset is not None:
+                self._present[record.fingerprint] += 1
+            if record.key not in self._keys:
+                continue
+            if offset is None:
+                self._newest_ms[record.key] = max(record.timestamp_ms, self._newest_ms.get(record.key, -1))
+                if record.place is not None:
+                    self._newest_place[record.key] = record.place
+            else:
+                self._last_present[record.key] = max(offset, self._last_present.get(record.key, -1))
+
+    def see_written(self, fingerprints: Counter[bytes]) -> None:
+        """Note records that were written, but that `see` can't recognise because the topic has given them new timestamps."""
+        self._present |= fingerprints
+
+    def missing(self, *, with_undecided: bool) -> Iterator[tuple[BatchHeader, Record]]:
+        """Yield the records to write, in their order, each with the header of its batch. Raises OSError, CorruptMessage."""
+        counts = self.counts
+        for header, batch in self._stored.batches(self.damages):
+            if header.is_control:
+                continue
+            is_committed = self._is_committed(header)
+            for record in self._records(header, batch):
+                if is_committed is False:
+                    counts.aborted += 1
+                elif self._present[mark := fingerprint(record)] > 0:
+                    self._present[mark] -= 1
+                    counts.present += 1
+                elif self._is_superseded(header, record):
+                    counts.superseded += 1
+                elif is_committed is None and not with_undecided:
+                    counts.undecided += 1
+                else:
+                    counts.written += 1
+                    yield header, record
+
+    def _is_superseded(self, header: BatchHeader, record: Record) -> bool:
+        if not self._is_compacted:
+            return False
+        place = self._newest_place.get(record.key)
+        if place is not None and (place[0] > header.leader_epoch or place[1] >= record.offset):
+            return True
+        return self._newest_ms.get(record.key, -2) >= record.timestamp_ms or self._last_present.get(record.key, -1) > record.offset
+
+    def _is_committed(self, header: BatchHeader) -> bool | None:
+        """None if the files do not have the end of the batch's transaction."""
+        if not header.is_transactional:
+            return True
+        markers = self._markers[header.producer_id]
+        while markers and markers[-1][0] < header.base_offset:
+            markers.pop()
+        return markers[-1][1] if markers else None
+
+    def _records(self, header: BatchHeader, batch: memoryview) -> Iterator[Record]:
+        return (record for record in unpack(header, batch, mib_max=self._batch_mib_max) if record.offset >= self._stored.about.start_offset)
+
+    def _outcome(self, header: BatchHeader, control_batch: memoryview) -> bool | None:
+        """True for the marker of a commit, False for that of an abort, None for others. Compaction may have emptied the batch."""
+        kind = next(map(control_type_of, unpack(header, control_batch, mib_max=self._batch_mib_max)), None)
+        return kind == ControlType.COMMIT if kind in (ControlType.ABORT, ControlType.COMMIT) else None
+
+
+def fingerprint(record: Record) -> bytes:
+    return hashlib.blake2b(msgspec.msgpack.encode((record.timestamp_ms, record.key, record.value, record.headers)), digest_size=16).digest()

@@ -1,0 +1,183 @@
+"""What `--secure` creates: a certificate authority, an administrator, a user for programs, and the settings of nodes and clients.
+
+All of it is in the folder `security`. Only its owner can read the secrets. A node on another machine is prepared with a copy of the folder.
+The key of the authority is needed only to issue certificates.
+"""
+
+from __future__ import annotations
+
+import json
+import secrets
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from pathlib import Path
+from typing import Final
+
+from raftlog.client.errors import ClientError, file_error
+from raftlog.client.files import replace_file
+from raftlog.local.files.node_files import ALL_ADDRESSES, AUTHORITY_FILE, FOLDER, LOCAL_HOSTS, edit_properties, read_properties
+from raftlog.local.monitoring.prometheus import USER as PROMETHEUS
+from raftlog.local.monitoring.prometheus import write_prometheus_files
+from raftlog.system.shells import SHELL
+from raftlog.text.jaas import quoted
+from raftlog.text.properties import format_properties, in_ascii
+from raftlog.text.shell import shell_command
+
+from .authority import Authority
+
+AUTHORITY_KEY_FILE: Final = "ca.key"
+PASSWORDS_FILE: Final = "passwords.properties"
+CLUSTER_ID_FILE: Final = "cluster.id"
+LISTENER: Final = "SASL_SSL"
+MECHANISM: Final = "SCRAM-SHA-512"
+LIBRDKAFKA_MIN: Final = "2.6.1"  # Older ones send a wrong nonce for SCRAM. Kafka refuses it since 3.8.1, and so do we.
+PLAIN_MODULE: Final = "org.apache.kafka.common.security.plain.PlainLoginModule"
+JAAS: Final = "org.apache.kafka.common.security.scram.ScramLoginModule required username={user} password={password}{options};"
+AUTHORIZER: Final = "org.apache.kafka.metadata.authorizer.StandardAuthorizer"
+NODE: Final = "node"  # The user of the nodes themselves.
+ADMIN: Final = "admin"
+PROGRAM: Final = "app"
+USERS: Final = (NODE, ADMIN, PROGRAM)
+TOKENS: Final = "tokens"  # Not a user: the secret for delegation tokens.
+
+
+class Protection:
+    """The folder `security` of a cluster."""
+
+    def __init__(self, folder: Path, *, authority_key: Path | None = None) -> None:
+        """Create the secrets if the folder is missing. `authority_key` is for a key that is kept outside the folder. Raises ClientError."""
+        self.folder = folder
+        self._authority_key = authority_key or folder / AUTHORITY_KEY_FILE
+        self._authority, passwords = folder / AUTHORITY_FILE, folder / PASSWORDS_FILE
+        if not folder.exists():
+            from raftlog.server.own_certificate import AUTHORITY_NAME
+
+            authority = Authority.create(AUTHORITY_NAME)
+            replace_file(passwords, "".join(f"{user}={secrets.token_urlsafe(24)}\n" for user in (*USERS, TOKENS, PROMETHEUS)))
+            authority.save(folder / AUTHORITY_KEY_FILE)
+            replace_file(self._authority, authority.certificate)
+        for path in (self._authority, passwords):
+            if not path.exists():
+                raise ClientError(f"{path} is missing, but {folder} exists: copy the whole folder from the first node")
+        self.passwords = read_properties(passwords)
+
+    def issue(self, certificate: Path, hosts: Iterable[str]) -> None:
+        """Write a new key and certificate of a node for its names and addresses. Raises ClientError."""
+        if not self._authority_key.exists():
+            raise ClientError(f"{self._authority_key} is missing, so no certificate can be issued: copy it from the first node")
+        issue_certificate(Authority.load(self._authority_key), certificate, hosts)
+
+    def node_settings(self, certificate: Path) -> dict[str, str]:
+        """Return the settings of a node with this certificate. Clients log in, and nodes have certificates."""
+        return {
+            "listener.security.protocol.map": f"{LISTENER}:SASL_SSL,CONTROLLER:SSL,METRICS:SASL_SSL",
+            "inter.broker.listener.name": LISTENER,
+            "sasl.enabled.mechanisms": MECHANISM,
+            "sasl.mechanism.inter.broker.protocol": MECHANISM,
+            "sasl.jaas.config": JAAS.format(user=quoted(NODE), password=quoted(self.passwords[NODE]), options=""),
+            "ssl.keystore.type": "PEM",
+            "ssl.keystore.location": str(certificate),
+            "ssl.truststore.type": "PEM",
+            "ssl.truststore.location": str(self._authority),
+            "delegation.token.secret.key": self.passwords[TOKENS],
+            "authorizer.class.name": AUTHORIZER,
+            "super.users": f"User:{NODE};User:{ADMIN}",
+            "listener.name.controller.ssl.client.auth": "required",
+            "listener.name.controller.ssl.principal.mapping.rules": "RULE:^CN=(.*)$/$1/",
+            "listener.name.metrics.plain.sasl.jaas.config": f'{PLAIN_MODULE} required user_{PROMETHEUS}="{self.passwords[PROMETHEUS]}";',
+        }
+
+    def write_first_users(self, metadata_directory: Path) -> None:
+        """Raises ClientError."""
+        from raftlog.config.security import REGISTRY_ACLS
+        from raftlog.errors import StorageError
+        from raftlog.server.first_users import FirstUser, write_first_users
+
+        try:
+            users = [FirstUser(user, self.passwords[user], MECHANISM, is_program=user == PROGRAM) for user in USERS]
+            write_first_users(str(metadata_directory), users, [(REGISTRY_ACLS, "true")])
+        except StorageError as error:
+            raise ClientError(str(error)) from None
+
+    def write_client_files(self, servers: Sequence[str], *, former: Collection[str] = ()) -> None:
+        """Write the settings of the administrator and of programs, for Java (.properties) and for librdkafka (.conf). Raises ClientError.
+
+        Files that exist stay as they are, except for the path of the authority, and for bootstrap servers that are all `former` or present ones.
+        """
+        common = {"bootstrap.servers": ",".join(servers), "security.protocol": "SASL_SSL"}
+        for user in (ADMIN, PROGRAM):
+            java, native, password = self.folder / f"{user}.properties", self.folder / f"{user}.conf", self.passwords[user]
+            if not java.exists():
+                write_java_properties(java, common | trusting(self._authority), user=user, password=password, mechanism=MECHANISM)
+            if not native.exists():
+                login = {"sasl.mechanism": MECHANISM, "sasl.username": user, "sasl.password": password}
+                replace_file(native, _lines(common | login | {"ssl.ca.location": str(self._authority)}))
+            for path in (java, native):
+                self._update(path, servers, former)
+
+    def _update(self, path: Path, servers: Sequence[str], former: Collection[str]) -> None:
+        found, changes = read_properties(path), {}
+        if set(found.get("bootstrap.servers", "").split(",")) <= {*former, *servers}:
+            changes["bootstrap.servers"] = ",".join(servers)
+        for name in ("ssl.truststore.location", "ssl.ca.location"):
+            if Path(found.get(name, "")).parts[-2:] == (FOLDER, AUTHORITY_FILE):  # The folder may be a copy.
+                changes[name] = str(self._authority)
+        changes = {name: value for name, value in changes.items() if found[name] != value}
+        if changes:
+            edit_properties(path, changes)
+
+    def write_prometheus_files(self, metrics: Sequence[str], *, former: Collection[str] = ()) -> Path:
+        """Write the configuration of Prometheus, and return its path. `metrics` are the addresses of the nodes. Raises ClientError."""
+        return write_prometheus_files(self.folder, metrics, former=former, authority=self._authority.name, password=self.passwords[PROMETHEUS])
+
+    @property
+    def admin_config(self) -> Path:
+        return self.folder / f"{ADMIN}.properties"
+
+    def how_to_connect(self) -> str:
+        """Return what to paste to connect. The secrets stay in the files."""
+        native, java = self.folder / f"{PROGRAM}.conf", self.folder / f"{PROGRAM}.properties"
+        return f"""\
+This cluster accepts only TLS with a login. Programs log in as {PROGRAM!r}:
+
+  Python   settings = dict(line.strip().split("=", 1) for line in open({json.dumps(str(native), ensure_ascii=False)}, encoding="utf-8"))
+           producer = confluent_kafka.Producer(settings)
+  Java     settings.load(new FileReader({json.dumps(str(java), ensure_ascii=False)}));
+           {shell_command("kafka-console-producer" + SHELL.SCRIPT_SUFFIX, "--command-config", java)} …
+  kcat     {shell_command("kcat", "-F", native, "-L")}
+
+Python and kcat need librdkafka {LIBRDKAFKA_MIN} or newer. With an older one, such as that of Debian 12, the login fails. `kcat -V` shows it.
+
+The administrator is {ADMIN!r}:
+
+  {SHELL.set_variable("RAFTLOG_CLIENT_CONFIG", self.admin_config)}
+"""
+
+
+def issue_certificate(authority: Authority, path: Path, hosts: Iterable[str]) -> list[str]:
+    """Write a new key and certificate of a node, atomically. Returns the names and addresses for which it is valid. Raises ClientError."""
+    names = list(dict.fromkeys(host for host in (*hosts, *LOCAL_HOSTS) if host and host not in ALL_ADDRESSES))
+    replace_file(path, authority.issue(NODE, tuple(names)), keeps_access=True)
+    return names
+
+
+def trusting(authority: Path) -> dict[str, str]:
+    """Kafka's client properties that contain the certificate of an authority, so that they need no other file. Raises ClientError."""
+    try:
+        words = authority.read_text(encoding="ascii", errors="ignore").split()
+    except OSError as error:
+        raise file_error(authority, error) from None
+    return {"ssl.truststore.type": "PEM", "ssl.truststore.certificates": " ".join(words)}
+
+
+def write_java_properties(path: Path, common: Mapping[str, str], *, user: str, password: str, mechanism: str, options: str = "") -> None:
+    """Write Kafka's client properties for a user that logs in with SCRAM. Raises ClientError.
+
+    Java reads such a file as Latin-1, so characters beyond ASCII are escaped.
+    """
+    login = JAAS.format(user=quoted(user), password=quoted(password), options=options)
+    text = format_properties({**common, "sasl.mechanism": mechanism, "sasl.jaas.config": login})
+    replace_file(path, in_ascii(text))
+
+
+def _lines(pairs: Mapping[str, str]) -> str:
+    return "".join(f"{name}={value}\n" for name, value in pairs.items())

@@ -1,0 +1,140 @@
+"""The process of `raftlog up`: its lock on the cluster's directory, and how other processes find and stop it."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import time
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+from typing import Final
+
+from raftlog.client.errors import ClientError, file_error, reason_of
+from raftlog.client.files import replace_file
+from raftlog.client.progress import Status
+from raftlog.local.processes import STOP_TIMEOUT_S
+from raftlog.system.locks import try_lock
+from raftlog.system.signals import ask_to_stop
+
+LOCK_FILE: Final = ".up.lock"  # It has the id of the process.
+RUNNING_FILE: Final = ".up.running"  # It stays if that process is killed, until its nodes are known to have ended.
+RESTORE_FOLDER: Final = ".restore"  # It is there while `raftlog restore` has not written everything.
+LOCKS_OF_NODES: Final = "node-*/*/.lock"
+SERVICES_FILE: Final = ".services.json"  # The addresses of the console and the registry while they run.
+LOG_OF_UP: Final = "up.log"  # With --detach.
+POLL_S: Final = 0.05
+LOCK_PAUSES_S: Final = (0.001, 0.004, 0.015)  # The pauses between tries. `status` and `down` hold a free lock for a moment.
+WAIT_S_MAX: Final = STOP_TIMEOUT_S + 10.0  # By then, `up` has killed the nodes that did not stop.
+
+
+@contextlib.contextmanager
+def locked(directory: Path) -> Iterator[None]:
+    """Lock the directory, and wait for the nodes of an `up` that was killed. Raises ClientError if another `raftlog up` uses it."""
+    try:
+        directory.mkdir(parents=True, exist_ok=True)
+        file = open(directory / LOCK_FILE, "a+", encoding="ascii")  # noqa: SIM115 - open until the end of `up`
+    except OSError as error:
+        raise file_error(directory, error) from None
+    with file:
+        if not _take_lock(file.fileno()):
+            raise ClientError(f"{directory} is in use by another `raftlog up` (process {_last_process(directory) or 'unknown'})")
+        file.truncate(0)
+        file.write(str(os.getpid()))
+        file.flush()
+        _wait_for_nodes(directory, Status())
+        (directory / RUNNING_FILE).touch()
+        try:
+            yield
+        finally:
+            with contextlib.suppress(OSError):
+                (directory / RUNNING_FILE).unlink()
+
+
+def process_of(directory: Path) -> int | None:
+    """The id of the process that runs the cluster in a directory. None if it is not running."""
+    return _last_process(directory) if _is_locked(directory / LOCK_FILE) else None
+
+
+def stop_cluster(directory: Path, *, status: Status | None = None) -> int | None:
+    """Stop the process that runs the cluster in a directory, and wait for its end. Return its id, or None if none runs. Raises ClientError.
+
+    If that process was killed, its nodes stop by themselves, and this waits for them.
+    """
+    process, status = process_of(directory), status or Status()
+    if process is not None:
+        _stop(directory, process, status)
+    if process_of(directory) is None and _wait_for_nodes(directory, status):
+        process = _last_process(directory)
+    status.clear()
+    return process
+
+
+def _stop(directory: Path, process: int, status: Status) -> None:
+    try:
+        ask_to_stop(process)
+    except ProcessLookupError:  # It has just ended.
+        pass
+    except OSError as error:
+        raise ClientError(f"can't stop process {process}: {reason_of(error)}") from None
+    deadline_s = time.monotonic() + WAIT_S_MAX
+    while process_of(directory) == process:
+        if time.monotonic() > deadline_s:
+            raise ClientError(f"process {process} has not ended after {WAIT_S_MAX:.0f} s")
+        status.show("waiting for the nodes to stop …")
+        time.sleep(POLL_S)
+
+
+def _wait_for_nodes(directory: Path, status: Status) -> bool:
+    """If `up` was killed, wait until its nodes have released their ports and data. Return False if none was running. Raises ClientError."""
+    if not (directory / RUNNING_FILE).exists():
+        return False
+    deadline_s, has_waited = time.monotonic() + WAIT_S_MAX, False
+    while held := next(filter(_is_locked, directory.glob(LOCKS_OF_NODES)), None):
+        if time.monotonic() > deadline_s:
+            raise ClientError(f"`raftlog up` was killed, and a node still uses {held.parent} after {WAIT_S_MAX:.0f} s: stop its process")
+        has_waited = True
+        status.show("waiting for the nodes to stop …")
+        time.sleep(POLL_S)
+    with contextlib.suppress(OSError):
+        (directory / RUNNING_FILE).unlink()
+    return has_waited
+
+
+def write_services(directory: Path, services: Mapping[str, str]) -> None:
+    """Keep the addresses for `raftlog status`. The console's address may have a key, so only the owner can read them."""
+    with contextlib.suppress(ClientError):  # They were printed, too.
+        replace_file(directory / SERVICES_FILE, json.dumps(services))
+
+
+def services_of(directory: Path) -> dict[str, str]:
+    """The addresses of the console and the registry of a cluster that runs, by their names."""
+    try:
+        found = json.loads((directory / SERVICES_FILE).read_text(encoding="utf-8"))
+    except (OSError, ValueError):
+        return {}
+    return found if isinstance(found, dict) else {}
+
+
+def _is_locked(path: Path) -> bool:
+    try:
+        with open(path, "r+b" if os.access(path, os.W_OK) else "rb") as file:  # NFS locks only files that are open for writing.
+            return not _take_lock(file.fileno())
+    except OSError:
+        return False
+
+
+def _take_lock(fd: int) -> bool:
+    for pause_s in LOCK_PAUSES_S:
+        if try_lock(fd):
+            return True
+        time.sleep(pause_s)
+    return try_lock(fd)
+
+
+def _last_process(directory: Path) -> int | None:
+    """Return the id of the last process that has locked the directory."""
+    try:
+        return int((directory / LOCK_FILE).read_text(encoding="ascii"))
+    except (OSError, ValueError):
+        return None

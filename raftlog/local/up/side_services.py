@@ -1,0 +1,75 @@
+"""What runs beside the nodes of `raftlog up` once the cluster is ready: the console, the schema registry, and the moves to new nodes."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from raftlog.client.errors import ClientError
+from raftlog.client.session import Session
+from raftlog.errors import ConfigError, RaftlogError
+from raftlog.extras import require
+from raftlog.records.schemas.registry_access import LOCAL
+from raftlog.registry.embedded import EmbeddedRegistry
+
+from .added_nodes import Spreading
+from .running import write_services
+
+if TYPE_CHECKING:
+    from .lazy_console import LazyConsole
+
+CONSOLE: Final = "console"
+REGISTRY: Final = "schema registry"
+
+
+class Beside:
+    def __init__(self, directory: Path, *, console_port: int | None, registry_port: int | None, has_new_nodes: bool) -> None:
+        """`directory` is the cluster's directory. A service whose port is None does not run."""
+        self._directory = directory
+        self._console_port = console_port
+        self._registry_port = registry_port
+        self._has_new_nodes = has_new_nodes
+        self._console: LazyConsole | None = None
+        self._registry: EmbeddedRegistry | None = None
+        self._spreading: Spreading | None = None
+
+    def start(self, servers: str, config: Path | None) -> dict[str, str]:
+        """Start all. Returns the address of each service, or why it does not run. `config` has client properties for a login."""
+        found = {}
+        registry = None
+        if self._registry_port is not None:
+            try:
+                self._registry = EmbeddedRegistry(Session(servers, config=config), port=self._registry_port)
+                url = found[REGISTRY] = self._registry.url
+                registry = url if config is None else LOCAL  # For a protected cluster, the console starts its own registry with the login.
+            except (ClientError, RaftlogError) as error:
+                found[REGISTRY] = f"could not start: {error}"
+        if self._console_port is not None:
+            from .lazy_console import open_lazily
+
+            try:
+                require("it", extra="console")
+                self._console = open_lazily(servers, port=self._console_port, config=config, registry=registry)
+            except ConfigError as error:
+                found[CONSOLE] = f"could not start: {error}"
+            if self._console is not None:
+                found = {CONSOLE: self._console.address, **found}
+        if self._has_new_nodes:
+            self._spreading = Spreading(servers, config=config)
+            self._spreading.start()
+        write_services(self._directory, found)
+        return found
+
+    def tick(self) -> Iterator[str]:
+        """Call this often. Yields lines about what has happened."""
+        if self._console is not None:
+            self._console.tick()
+        while self._spreading is not None and not self._spreading.events.empty():
+            yield self._spreading.events.get()
+
+    def close(self) -> None:
+        if self._console is not None:
+            self._console.close()
+        if self._registry is not None:
+            self._registry.close()

@@ -1,0 +1,159 @@
+"""Runs a cluster on this machine, one process for each node, as `raftlog up` does.
+
+with open_cluster(UpOptions(directory=Path("data"))) as cluster:    # Locks the directory, and writes the files.
+    run_cluster(cluster, observer, stop)                            # Returns after `stop.request()`.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import time
+import warnings
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Final
+
+from raftlog.client.errors import ClientError
+from raftlog.local.files.archive_options import of_store
+from raftlog.local.files.node_files import LOG_FILE, config_of
+
+from .cluster_files import ClusterFiles, prepare_cluster
+from .first_start import READY_S_MAX, FirstStart
+from .last_uploads import LastUploads
+from .running import RESTORE_FOLDER, locked
+from .side_services import Beside
+from .supervisor import NodeProcess, NodeState, Supervisor
+from .up_options import UpOptions
+from .up_watch import ClusterView, Watch
+
+TICK_S: Final = 0.05
+STOP_AGAIN_S: Final = 0.5
+
+
+@dataclass(frozen=True)
+class OpenCluster:
+    """A cluster whose directory this process has locked."""
+
+    options: UpOptions
+    files: ClusterFiles
+    supervisor: Supervisor
+    opened_s: float  # By the monotonic clock.
+
+
+@dataclass(frozen=True, kw_only=True)
+class Ready:
+    """A cluster whose nodes all accept requests."""
+
+    bootstrap_servers: str
+    metrics: Sequence[str]
+    services: Mapping[str, str]  # The address of the console and of the schema registry, or why they do not run.
+    seconds: float  # Since the cluster was opened.
+    needs_login: bool
+
+
+class Observer:
+    """Receives what happens in `run_cluster`. This base class ignores it."""
+
+    def ready(self, ready: Ready) -> None:
+        """The cluster has become ready."""
+
+    def event(self, kind: str, text: str, *, node: int | None = None) -> None:
+        """Something happened to one node or to all."""
+
+    def show(self, view: ClusterView | None) -> None:
+        """Take the state of the cluster, which is None while no broker answers. It is called many times a second."""
+
+
+@dataclass
+class Stop:
+    """Ends `run_cluster`. A signal handler or another thread may call `request`."""
+
+    requests_s: list[float] = field(default_factory=list)
+
+    def request(self) -> None:
+        self.requests_s.append(time.monotonic())
+
+    def is_impatient(self) -> bool:
+        """True if the request was repeated, so that the nodes are killed. `timeout` sends one signal twice: to the process and to its group."""
+        return len(self.requests_s) > 1 and self.requests_s[-1] - self.requests_s[0] > STOP_AGAIN_S
+
+
+@contextlib.contextmanager
+def open_cluster(options: UpOptions, *, warn: Callable[[str], object] = warnings.warn) -> Iterator[OpenCluster]:
+    """Lock the directory, and create or update the cluster in it. Raises ClientError."""
+    opened_s = time.monotonic()
+    with locked(options.directory):
+        if (options.directory / RESTORE_FOLDER).exists():
+            raise ClientError(f"the restore into {options.directory} was interrupted: repeat `raftlog restore`, or delete that directory")
+        files = prepare_cluster(options, warn=warn)
+        nodes = [_node_process(options, number, address) for number, address in files.addresses.items()]
+        yield OpenCluster(options, files, Supervisor(nodes), opened_s)
+
+
+def _node_process(options: UpOptions, number: int, address: tuple[str, int]) -> NodeProcess:
+    config = config_of(options.directory, number)
+    log = config.with_name(LOG_FILE)
+    stored = {} if options.archive is None else of_store(options.settings)  # Other users could read secrets among the arguments.
+    overrides = [part for name, value in options.settings.items() if name not in stored for part in ("--set", f"{name}={value}")]
+    return NodeProcess(number, f"{address[0]}:{address[1]}", ["start", "-c", str(config), "--log-file", str(log), *overrides], log)
+
+
+def run_cluster(cluster: OpenCluster, observer: Observer, stop: Stop) -> bool:
+    """Run the nodes, and restart those that crash. Return True after `stop.request()`, or False when all nodes were given up.
+
+    Raises ClientError if a node fails before the cluster is ready, because a restart would not help. No node is left running.
+    """
+    options, files, supervisor = cluster.options, cluster.files, cluster.supervisor
+    watch = Watch(files.addresses, config=None if files.protection is None else files.protection.admin_config)
+    has_new_nodes = not files.is_new and options.nodes is not None
+    beside = Beside(options.directory, console_port=files.console_port, registry_port=files.registry_port, has_new_nodes=has_new_nodes)
+    for note in files.notes:
+        observer.event("archive", note)
+    try:
+        supervisor.start()
+        watch.start()
+        was_asked = _supervise(cluster, watch, beside, observer, stop)
+        observer.event("stopping", "stopping")
+    finally:
+        watch.close()
+        beside.close()
+        last_uploads = LastUploads(options.directory)
+        events = supervisor.stop(impatient=stop.is_impatient)
+    for event in events:
+        observer.event(event.kind, event.text, node=event.node_id)
+    if (warning := last_uploads.warning()) is not None:
+        observer.event("archive", warning)
+    observer.event("stopped", "stopped")
+    return was_asked
+
+
+def _supervise(cluster: OpenCluster, watch: Watch, beside: Beside, observer: Observer, stop: Stop) -> bool:
+    is_ready = is_kept = False
+    archive_warning = None
+    while not stop.requests_s:
+        for event in cluster.supervisor.tick():
+            observer.event(event.kind, event.text, node=event.node_id)
+            if event.kind in ("died", "given-up") and not is_ready and not event.is_from_outside:
+                raise ClientError(event.text)
+        seconds, view = time.monotonic() - cluster.opened_s, watch.view
+        is_complete = view is not None and view.brokers >= set(watch.addresses)
+        if not is_kept and (is_complete or seconds > READY_S_MAX):  # Before anybody learns that the cluster can be used.
+            is_kept = True
+            FirstStart(cluster.options.directory).done()
+        if view is not None and view.archive_warning not in (None, archive_warning):
+            archive_warning = view.archive_warning  # Before `ready`, after which a detached command is gone.
+            observer.event("archive", f"warning: {archive_warning}")
+        if is_complete and not is_ready:
+            is_ready = True
+            servers = ",".join(node.address for node in cluster.supervisor.nodes)
+            services, needs_login = beside.start(servers, watch.config), watch.config is not None
+            observer.ready(
+                Ready(bootstrap_servers=servers, metrics=cluster.files.metrics, services=services, seconds=seconds, needs_login=needs_login)
+            )
+        for text in beside.tick():
+            observer.event("rebalance", text)
+        observer.show(watch.view)
+        if all(node.state is NodeState.GIVEN_UP for node in cluster.supervisor.nodes):
+            return False
+        time.sleep(TICK_S)
+    return True

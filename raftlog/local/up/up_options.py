@@ -1,0 +1,93 @@
+"""The options of a cluster on this machine, and the checks that need none of its files."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from functools import cached_property
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from raftlog.client.errors import InvalidArgument
+from raftlog.extras import require
+from raftlog.local.files.node_files import ALL_ADDRESSES, OF_ONE_NODE
+
+HOST: Final = "127.0.0.1"
+FLUSH: Final = "log.flush.interval.messages"  # It is 1 in a durable cluster.
+# One value of these may suit all nodes. Nodes ignore `broker.id`, and say so in their logs.
+ALLOWED_FOR_ALL: Final = ("process.roles", "cordoned.log.dirs", "broker.id")
+
+
+class Place(NamedTuple):
+    """Where the nodes listen, and the name or address that they tell clients."""
+
+    host: str
+    advertised: str
+
+
+@dataclass(frozen=True, kw_only=True)
+class UpOptions:
+    """What the options of `raftlog up` say. None keeps what an existing cluster has. Raises InvalidArgument, ConfigError."""
+
+    directory: Path
+    nodes: int | None = None
+    base_port: int | None = None
+    host: str | None = None
+    advertise: str | None = None
+    secure: bool = False
+    insecure: bool = False
+    durable: bool = False
+    archive: str | None = None  # A directory, or s3://BUCKET/PREFIX. With it, the `archive.s3.…` of `settings` are stored, too.
+    replaced: Sequence[int] = ()  # The nodes whose data is lost, and which are prepared again.
+    settings: Mapping[str, str] = field(default_factory=dict)  # They override the files of all nodes during this run.
+    console: bool = False  # It counts only for this run, as does `registry`.
+    console_port: int | None = None
+    registry: bool = False
+    registry_port: int | None = None
+
+    def __post_init__(self) -> None:
+        object.__setattr__(self, "directory", self.directory.absolute())
+        if self.nodes is not None and self.nodes < 1:
+            raise InvalidArgument(f"a cluster needs at least one node, not {self.nodes}")
+        if wrong := next((name for name in self.settings if name in OF_ONE_NODE and name not in ALLOWED_FOR_ALL), None):
+            instead = f"see --host, --advertise and --base-port, or the files in {self.directory}"
+            raise InvalidArgument(f"--set {wrong} would be the same for all nodes; {instead}")
+        if self.durable and self.settings.get(FLUSH, "1") != "1":
+            raise InvalidArgument(f"--durable means {FLUSH}=1, so it excludes --set {FLUSH}={self.settings[FLUSH]}")
+        _check_name(self.place.advertised)
+        if self.registry:
+            require("--registry", extra="registry")
+
+    @cached_property
+    def place(self) -> Place:
+        return place_of(self.host, self.advertise, is_protected=self.secure or self.insecure)
+
+
+def place_of(host: str | None, advertise: str | None, *, is_protected: bool) -> Place:
+    """Raises InvalidArgument if others could reach the cluster and have access."""
+    host = host or HOST
+    if host not in ("localhost", HOST, "::1") and not is_protected:
+        raise InvalidArgument(f"everybody who reaches this machine would have access with --host {host}; add --secure, or --insecure to allow that")
+    return Place(host, advertise or (_own_address() if host in ALL_ADDRESSES else host))
+
+
+def _check_name(host: str) -> None:
+    """Raise InvalidArgument if this machine can't resolve the name. The nodes use it, too, so they would wait for each other."""
+    try:
+        socket.getaddrinfo(host, None)
+    except OSError:
+        raise InvalidArgument(
+            f"this machine can't resolve {host!r}; give a name or address that nodes and clients can use with --advertise"
+        ) from None
+
+
+def _own_address() -> str:
+    """The address by which other machines reach this one. Nothing is sent."""
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
+        try:
+            probe.connect(("192.0.2.1", 9))
+        except OSError:
+            return socket.gethostname()
+        address: str = probe.getsockname()[0]
+        return address

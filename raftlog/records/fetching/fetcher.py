@@ -1,0 +1,354 @@
+"""Fetches the batches of partitions from their leaders, and follows the leaders when they change.
+
+librdkafka is not used for this, because it unpacks a whole answer at once, without a limit.
+"""
+
+from __future__ import annotations
+
+import time
+from collections import defaultdict, deque
+from collections.abc import Callable, Collection, Mapping
+from itertools import groupby
+from typing import Any, Final, NamedTuple, TypeAlias
+
+from raftlog.client.errors import Refused
+from raftlog.client.lookups import BY_NAME_VERSION_MAX, EARLIEST, FETCH_WAIT_MS
+from raftlog.client.session import RETRY_PAUSE_S, Session
+from raftlog.client.wire import error_of
+from raftlog.codes import ApiKey, Code
+from raftlog.ids import NO_LEADER_EPOCH, NO_NODE, NO_UUID, TopicId, TopicPartition
+
+from .batch_order import Order, begins_with, check_order
+from .broker_threads import Address, Links, Request
+from .fetch_session import FetchSession, Position, Wanted
+from .leaders import DOUBT_S, PASSING_CODES, SLOW_S, Leader, Leaders
+from .single_fetch import ANSWER_BYTES_MAX
+from .stalls import Stalls
+from .unpacking import Batches, scrub_advice, unreadable
+
+ANSWERS_BYTES_MAX: Final = 64 * 1024 * 1024  # The limit for the responses of all brokers together.
+UNREADABLE_S: Final = 3.0  # After a failed disk, another broker takes over within this time.
+DAMAGE_CODES: Final = frozenset({Code.CORRUPT_MESSAGE, Code.UNKNOWN_SERVER_ERROR})  # Kafka answers with either.
+SESSION_CODES: Final = frozenset({Code.FETCH_SESSION_ID_NOT_FOUND, Code.INVALID_FETCH_SESSION_EPOCH, Code.FETCH_SESSION_TOPIC_ID_ERROR})
+
+
+class End(NamedTuple):
+    """The partition has no records from this offset on, at the moment."""
+
+    key: TopicPartition
+    offset: int
+
+
+class Lost(NamedTuple):
+    """The next record of a partition is gone, and it is no longer fetched. `end` is where the log was cut off, if that is known.
+
+    `doubted_end` is the same according to a committed leader epoch, which may be wrong. It is EARLIEST if the leader lacks the position's epoch.
+    """
+
+    key: TopicPartition
+    end: int | None = None
+    doubted_end: int | None = None
+
+
+class Recreated(NamedTuple):
+    """The topic of a partition was deleted and created again. The partition is no longer fetched. `offset` was the position in the old topic."""
+
+    key: TopicPartition
+    offset: int
+
+
+class Doubted(NamedTuple):
+    """Records before an offset may have been replaced. The partition is fetched from that offset anyway.
+
+    Either the leader epoch of a group's commit ends at `end`, or the leader lacks the position's epoch and `end` is EARLIEST.
+    """
+
+    key: TopicPartition
+    offset: int
+    end: int
+
+
+class Unreadable(NamedTuple):
+    """The leader has not sent the next records for `duration_s`. They are still fetched. `problem` names the offset and the broker."""
+
+    key: TopicPartition
+    problem: str
+    duration_s: float
+
+
+class Gap(NamedTuple):
+    """The next batches of a partition leave out these offsets. Compaction has removed them, or the broker has lost them."""
+
+    key: TopicPartition
+    offsets: range
+    broker: str
+
+
+Fetched: TypeAlias = Batches | Doubted | End | Gap | Lost | Recreated | Unreadable
+
+
+class Fetcher:
+    """Has at most one Fetch on the way to each broker, also while the caller handles the last answer. Call `close` at the end."""
+
+    def __init__(self, session: Session, topics: Collection[str], *, is_committed: bool, on_outage: Callable[[], None]) -> None:
+        """Raises Unreachable if no bootstrap server accepts a connection."""
+        self._links = Links(session)
+        self._leaders = Leaders(session, self._links, topics, on_outage=on_outage)
+        self._is_committed = is_committed
+        self._positions: dict[TopicPartition, Position] = {}  # Partitions that got records move to the end, so that all get their turn.
+        self._ends: Mapping[TopicPartition, int] = {}
+        self._assigned_s = 0.0
+        self._plan: dict[Address, Wanted] | None = None  # What to fetch from each broker. None after a change.
+        self._is_searching = False  # True if the plan lacks a partition, because its leader is not known.
+        self._hurried: set[Address] = set()  # The brokers of the plan that have a new position. They must answer at once.
+        self._sessions: dict[Address, FetchSession] = defaultdict(FetchSession)
+        self._fetching: dict[Address, float] = {}  # When each open Fetch or ListOffsets was sent.
+        self._ready: deque[Fetched] = deque()
+        self._failing_s: dict[TopicPartition, float] = {}  # Since when each position has had storage errors, or is stalled.
+        self._stalls = Stalls()
+
+    def close(self) -> None:
+        self._links.close()
+
+    def assign(self, starts: Mapping[TopicPartition, tuple[int, int]], ends: Mapping[TopicPartition, int], topic_id: TopicId = NO_UUID) -> None:
+        """Fetch these partitions, up to `ends` in those that have one. A start is an offset, and the leader epoch that was committed with it.
+
+        `topic_id` is that of the topic which the offsets belong to, if it is known.
+        """
+        wanted = {key: start for key, start in starts.items() if key not in ends or start[0] < ends[key]}
+        self._positions = {key: Position(*start, topic_id, is_committed=True) for key, start in wanted.items()}
+        self._ends, self._assigned_s, self._plan = ends, time.monotonic(), None
+        self._ready.clear()
+        self._failing_s.clear()
+        self._stalls = Stalls()
+        for session in self._sessions.values():
+            session.restart()
+
+    def seek(self, key: TopicPartition, offset: int) -> None:
+        """Fetch a partition again after it was Lost or Recreated."""
+        self._move(key, Position(offset))
+
+    def next(self, wait_s: float) -> Fetched | None:
+        """Return what was fetched next, or None if nothing arrives in time. Raises ClientError."""
+        deadline_s = time.monotonic() + wait_s
+        while not self._ready:
+            self._send()
+            left_s = deadline_s - time.monotonic()
+            if not self._ready and (received := self._links.receive(max(0, min(left_s, RETRY_PAUSE_S)))) is not None:
+                self._receive(*received)
+                self._send()
+            if left_s <= 0:
+                break
+        return self._ready.popleft() if self._ready else None
+
+    @property
+    def missing_topics(self) -> Collection[str]:
+        """The topics that are still to be fetched, but do not exist according to the last metadata."""
+        missing = self._leaders.missing
+        return missing and {key.topic for key in self._positions if key.topic in missing and key not in self._leaders.current}
+
+    def _move(self, key: TopicPartition, position: Position | None) -> None:
+        self._positions.pop(key, None)
+        self._failing_s.pop(key, None)
+        self._stalls.end(key)
+        if position is not None:
+            self._positions[key] = position
+        self._plan = None
+
+    def _make_plan(self) -> dict[Address, Wanted]:
+        plan: dict[Address, dict[TopicPartition, tuple[Leader, Position]]] = defaultdict(dict)
+        self._is_searching, self._hurried = False, set()
+        for key, position in list(self._positions.items()):
+            if (leader := self._leaders.current.get(key)) is None:
+                self._is_searching = True
+            elif position.topic_id != leader.topic_id and NO_UUID not in (position.topic_id, leader.topic_id):
+                self._move(key, None)
+                self._ready.append(Recreated(key, position.offset))
+            else:
+                plan[leader.address][key] = leader, position
+                if position.is_new:
+                    self._hurried.add(leader.address)
+        return dict(plan)
+
+    def _send(self) -> None:
+        now_s = time.monotonic()
+        if self._plan is None:
+            self._plan = self._make_plan()
+        for address, wanted in self._plan.items():
+            if address not in self._fetching:
+                self._fetching[address] = now_s
+                alone = self._stalls.to_fetch_alone(address, wanted, now_s)
+                chosen = wanted if alone is None else {alone: wanted[alone]}
+                self._links.send(self._request(address, chosen, ANSWERS_BYTES_MAX // len(self._plan)))
+        if self._positions:
+            is_slow = any(now_s - self._fetching[address] > SLOW_S for address in self._plan)
+            self._leaders.refresh(is_searching=self._is_searching, is_slow=is_slow)
+
+    def _request(self, address: Address, wanted: Wanted, size_bytes: int) -> Request:
+        """Return a Fetch for the partitions, or first a ListOffsets for those that need one."""
+        fields: dict[str, Any] = {"replica_id": NO_NODE, "isolation_level": int(self._is_committed)}
+        is_hurried = address in self._hurried
+        if is_hurried and (unknown := [key for key, (_, position) in wanted.items() if position.offset < 0]):
+            asked = {key: {"current_leader_epoch": wanted[key][0].epoch, "timestamp": wanted[key][1].offset} for key in unknown}
+            fields["topics"] = [
+                {"name": topic, "partitions": [{"partition_index": key.partition, **asked[key]} for key in keys]}
+                for topic, keys in groupby(sorted(unknown), lambda key: key.topic)
+            ]
+            return Request(address, ApiKey.LIST_OFFSETS, fields | {"timeout": 0}, wanted)
+        fields |= {"max_wait": 0 if is_hurried else FETCH_WAIT_MS, "min_bytes": 1, "max_bytes": min(size_bytes, ANSWER_BYTES_MAX)}
+        fields |= self._sessions[address].fields(wanted)
+        has_ids = all(topic["topic_id"] != NO_UUID for topic in fields["topics"]) and self._leaders.names
+        return Request(address, ApiKey.FETCH, fields, wanted, None if has_ids else BY_NAME_VERSION_MAX)
+
+    def _receive(self, request: Request, answer: Any) -> None:
+        if request.api_key == ApiKey.METADATA:
+            self._leaders.accept(request, answer)
+            self._plan = None
+            return
+        del self._fetching[request.address]
+        wanted, session, is_fetch = request.subject, self._sessions[request.address], request.api_key == ApiKey.FETCH
+        code = 0 if not is_fetch or isinstance(answer, Exception) else answer.error_code
+        if code in SESSION_CODES:
+            session.restart()
+        elif not self._leaders.accept(request, error_of(code) or answer):
+            session.restart()
+            self._plan = None
+        elif not is_fetch:
+            for topic in answer.topics:
+                self._read(topic.name, topic.partitions, wanted, self._found)
+        else:
+            session.answered(answer.session_id)
+            for topic in answer.responses:
+                self._read(topic.topic or self._leaders.names.get(topic.topic_id, ""), topic.partitions, wanted, self._advance)
+            if len(wanted) == 1 and not answer.throttle_time:
+                self._check_stall(wanted, answer)
+
+    def _check_stall(self, wanted: Wanted, answer: Any) -> None:
+        """Look at the answer for a single partition. It must have a whole batch, if there is one (KIP-74). Raises ClientError."""
+        ((key, (leader, position)),) = wanted.items()
+        if not self._stalls.is_stalled(key, time.monotonic()) or self._leaders.current.get(key) != leader:
+            return
+        if any(item.records for topic in answer.responses for item in topic.partitions):
+            raise unreadable(key, position.offset, "its length is damaged, or it is cut off", str(leader))
+        problem = f"{key}: {leader} sends no records for offset {position.offset}"
+        self._note_failure(key, f"{problem}, although the partition goes on. {scrub_advice(key)}")
+
+    def _note_failure(self, key: TopicPartition, problem: str) -> None:
+        now_s = time.monotonic()
+        duration_s = now_s - self._failing_s.setdefault(key, now_s)
+        if duration_s >= UNREADABLE_S:
+            self._ready.append(Unreadable(key, problem, duration_s))
+
+    def _read(self, topic: str, items: Any, wanted: Wanted, take: Callable[[TopicPartition, Position, Any], None]) -> None:
+        for item in items:
+            key = TopicPartition(topic, item.partition_index)
+            if key not in wanted:
+                continue
+            leader, position = wanted[key]
+            if position is not self._positions.get(key) or leader != self._leaders.current.get(key):
+                self._sessions[leader.address].restart()  # The answer is outdated. A new session repeats what still matters.
+            elif item.error_code:
+                self._refused(key, leader, position, item.error_code)
+            else:
+                if position.topic_id != leader.topic_id:
+                    self._move(key, position := position._replace(topic_id=leader.topic_id))
+                take(key, position, item)
+
+    def _refused(self, key: TopicPartition, leader: Leader, position: Position, code: int) -> None:
+        if code == Code.OFFSET_OUT_OF_RANGE and position.unconfirmed is not None:
+            self._refute(key, leader, position)
+            return
+        if code in DAMAGE_CODES:
+            raise Refused(code, f"{key}: {leader} can't read offset {position.offset} (see `raftlog doctor`): {error_of(code)}")
+        if code not in PASSING_CODES and code != Code.OFFSET_OUT_OF_RANGE:
+            raise Refused(code, f"{key.topic}: {error_of(code)}")
+        if code == Code.KAFKA_STORAGE_ERROR:
+            self._note_failure(key, f"{key}: {leader} can't read offset {position.offset} from its disk or the archive (see `raftlog doctor`)")
+        # A group has read from a later leader than this one. If no broker knows a later one, its offsets are from another cluster.
+        seems_deposed = NO_LEADER_EPOCH < leader.epoch < position.epoch and time.monotonic() - self._assigned_s < DOUBT_S
+        if code in PASSING_CODES or seems_deposed:
+            self._leaders.forget(key)
+            self._plan = None
+        elif position.epoch != NO_LEADER_EPOCH:  # The leader may only have forgotten the epoch.
+            self._move(key, position._replace(epoch=NO_LEADER_EPOCH))
+        else:
+            self._move(key, None)
+            self._ready.append(Lost(key, doubted_end=position.cut_offset))
+
+    def _found(self, key: TopicPartition, position: Position, item: Any) -> None:
+        self._move(key, position._replace(offset=item.offset, epoch=item.leader_epoch, is_committed=False, is_listed=True))
+
+    def _advance(self, key: TopicPartition, position: Position, item: Any) -> None:
+        diverging = item.diverging_epoch
+        if diverging is not None and diverging.end_offset >= 0:
+            end = diverging.end_offset if diverging.end_offset < position.offset else None
+            # If the leader lacks the epoch, only the old leader knew where its records began. They may also have been compacted away.
+            doubted_end = EARLIEST if diverging.epoch < position.epoch and not position.is_listed else end
+            if end is None or position.is_committed:
+                self._move(key, position._replace(epoch=NO_LEADER_EPOCH, is_new=True, cut_offset=doubted_end))
+            else:
+                self._move(key, None)
+                self._ready.append(Lost(key, end, doubted_end))
+            return
+        if position.cut_offset is not None:  # This waits for an answer without error, because an offset that is out of range is Lost instead.
+            self._ready.append(Doubted(key, position.offset, position.cut_offset))
+            self._move(key, position := position._replace(cut_offset=None))
+        self._take_batches(key, position, item)
+
+    def _take_batches(self, key: TopicPartition, position: Position, item: Any) -> None:
+        leader = self._leaders.current[key]
+        data = bytes(item.records or b"")
+        end_offset = item.last_stable_offset if self._is_committed else item.high_watermark
+        checked = check_order(data, position.offset, epoch_before=position.epoch if position.is_batch_end else None)
+        order, after_gap = checked.trusted, checked.after_gap
+        has_batch = checked.complete.size_bytes > 0 or order.problem is not None
+        if position.unconfirmed is not None and (has_batch or position.fetch_offset >= end_offset):
+            if not begins_with(data, position.unconfirmed):
+                self._refute(key, leader, position)
+                return
+            if after_gap == position.unconfirmed:
+                order, after_gap = checked.complete, None
+        if checked.first_gap is not None and checked.first_gap.stop < order.end_offset:
+            self._ready.append(Gap(key, checked.first_gap, str(leader)))
+        if order.size_bytes or order.problem is not None:
+            aborted = [(each.first_offset, each.producer_id) for each in item.aborted_transactions or ()] if self._is_committed else []
+            self._ready.append(Batches(key, data, position.offset, aborted=aborted, broker=str(leader), order=order))
+            position = _after(position, order)
+        if after_gap is not None:
+            # As a new position it gets an answer at once, also if the partition has no such offset.
+            position = position._replace(unconfirmed=after_gap, is_new=True)
+        if has_batch:
+            is_done = key in self._ends and position.offset >= self._ends[key]
+            self._move(key, None if is_done else position)
+        elif position.is_new:
+            self._move(key, _answered(position, leader))
+        if position.offset >= end_offset:
+            self._failing_s.pop(key, None)
+            self._stalls.end(key)
+            self._ready.append(End(key, position.offset))
+        elif not has_batch:
+            self._stalls.begin(key, time.monotonic())
+
+    def _refute(self, key: TopicPartition, leader: Leader, position: Position) -> None:
+        """The leader does not have the batch after a gap at the offset that it claims. Try once more, then raise ClientError."""
+        assert position.unconfirmed is not None
+        if position.unconfirmed == position.refuted:
+            reason = f"its header is damaged: it claims offset {position.unconfirmed.base_offset}, but is not there"
+            raise unreadable(key, position.offset, reason, str(leader))
+        self._move(key, position._replace(unconfirmed=None, refuted=position.unconfirmed, is_new=True))
+
+
+def _answered(position: Position, leader: Leader) -> Position:
+    """Return a new position after an answer without records.
+
+    One that was assigned without a leader epoch takes the leader's, so that a reader notices a truncation before its first record.
+    """
+    if position.epoch == NO_LEADER_EPOCH and position.is_committed:
+        position = position._replace(epoch=leader.epoch, is_committed=False, is_listed=True)
+    return position._replace(is_new=False)
+
+
+def _after(position: Position, order: Order) -> Position:
+    """Return the position after these batches."""
+    offset = max(position.offset, order.end_offset)
+    return Position(offset, order.epoch, position.topic_id, is_new=False, is_batch_end=offset == order.end_offset)

@@ -1,0 +1,101 @@
+"""The message formats 0 and 1, from before Kafka 0.11. Clusters before Kafka 4.0 serve them as they were written.
+
+A compressed message wraps other messages, and has the offset of the last one. Source: https://kafka.apache.org/documentation/#messageset
+"""
+
+from __future__ import annotations
+
+import struct
+import zlib
+from collections.abc import Iterator
+from typing import Final, NamedTuple
+
+from raftlog.errors import CorruptMessage
+from raftlog.ids import TopicPartition
+from raftlog.protocol.batches import COMPRESSION_MASK, LOG_APPEND_TIME, MAGIC_POSITION, PREFIX_BYTES
+from raftlog.protocol.compression import Compression, decompress_bounded
+from raftlog.records.text.lines import Consumed
+
+LENGTH_MIN: Final = 14  # CRC, magic, attributes, and the sizes of key and value.
+LZ4_CHECKSUM_POSITION: Final = 6  # After the magic number and a descriptor of two bytes. Format 0 has no longer descriptors.
+
+_HEADER: Final = struct.Struct(">qiIbb")  # Offset, length, CRC, magic, attributes.
+_TIME: Final = struct.Struct(">q")
+_SIZE: Final = struct.Struct(">i")
+
+
+class Message(NamedTuple):
+    offset: int
+    magic: int
+    attributes: int
+    timestamp_ms: int | None
+    key: memoryview | None
+    value: memoryview | None
+
+
+def message_size_at(data: bytes | memoryview, position: int) -> int:
+    """Return the size in bytes of the message at `position`. Raises CorruptMessage."""
+    length = int.from_bytes(data[position + 8 : position + PREFIX_BYTES], signed=True)
+    if length < LENGTH_MIN:
+        raise CorruptMessage(f"a message of length {length} is too small")
+    return length + PREFIX_BYTES
+
+
+def old_records(data: memoryview, partition: TopicPartition, *, size_bytes_max: int) -> Iterator[Consumed]:
+    """Yield the records of one message. Raises CorruptMessage, and MessageTooLarge if it wraps more than `size_bytes_max`."""
+    outer = _parse(data)
+    if not (compression := outer.attributes & COMPRESSION_MASK):
+        yield _record(outer, partition, outer.offset, outer.timestamp_ms)
+        return
+    packed: bytes | memoryview = outer.value or b""
+    if compression == Compression.LZ4 and outer.magic == 0:
+        packed = _with_lz4_checksum(packed)
+    content = memoryview(decompress_bounded(packed, compression, size_bytes_max=size_bytes_max))
+    base_offset = 0
+    if outer.magic:  # The inner offsets are relative.
+        for last in _split(content):
+            base_offset = outer.offset - int.from_bytes(last[:8], signed=True)
+    for inner in map(_parse, _split(content)):
+        if inner.attributes & COMPRESSION_MASK:
+            raise CorruptMessage("a compressed message wraps another compressed one")
+        yield _record(inner, partition, base_offset + inner.offset, (outer if outer.attributes & LOG_APPEND_TIME else inner).timestamp_ms)
+
+
+def _with_lz4_checksum(frame: bytes | memoryview) -> bytes:
+    """Correct the checksum of the frame's header, a byte of xxHash32. In format 0, Kafka also hashed the magic number (KIP-57)."""
+    descriptor, mask = frame[4:LZ4_CHECKSUM_POSITION], 0xFFFFFFFF
+    state = 0x165667B1 + len(descriptor)
+    for byte in descriptor:
+        state = (state + byte * 0x165667B1) & mask
+        state = (state << 11 | state >> 21) * 0x9E3779B1 & mask
+    for shift, prime in ((15, 0x85EBCA77), (13, 0xC2B2AE3D), (16, 1)):
+        state = (state ^ state >> shift) * prime & mask
+    return b"".join((frame[:LZ4_CHECKSUM_POSITION], bytes([state >> 8 & 0xFF]), frame[LZ4_CHECKSUM_POSITION + 1 :]))
+
+
+def _split(content: memoryview) -> Iterator[memoryview]:
+    position = 0
+    while position < len(content):
+        yield content[position : (position := position + message_size_at(content, position))]
+
+
+def _parse(data: memoryview) -> Message:
+    try:
+        offset, _, crc, magic, attributes = _HEADER.unpack_from(data)
+        if zlib.crc32(data[MAGIC_POSITION:]) != crc:
+            raise CorruptMessage("the CRC of a message does not match its content")
+        timestamp_ms, at = (_TIME.unpack_from(data, _HEADER.size)[0], _HEADER.size + _TIME.size) if magic else (None, _HEADER.size)
+        parts = []
+        for _ in ("key", "value"):
+            size, at = _SIZE.unpack_from(data, at)[0], at + _SIZE.size
+            parts.append(None if size < 0 else data[at : (at := at + size)])
+        if at == len(data):
+            return Message(offset, magic, attributes, timestamp_ms, *parts)
+    except struct.error:
+        pass
+    raise CorruptMessage("one of its messages is malformed")
+
+
+def _record(message: Message, partition: TopicPartition, offset: int, timestamp_ms: int | None) -> Consumed:
+    key, value = (None if part is None else bytes(part) for part in (message.key, message.value))
+    return Consumed(*partition, offset, timestamp_ms, key, value, [])

@@ -1,0 +1,168 @@
+"""Reads a few records between known offsets, for the console. It unpacks one batch at a time."""
+
+from __future__ import annotations
+
+import time
+from bisect import bisect_left
+from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
+from typing import Final, NamedTuple
+
+from raftlog.admin.queries.offsets import bounds_of
+from raftlog.admin.queries.partitions import grouped
+from raftlog.client.brokers import Brokers, Leaders, is_retriable
+from raftlog.client.errors import ClientError, Refused, Unreachable
+from raftlog.client.lookups import BY_NAME_VERSION_MAX
+from raftlog.client.session import RETRY_PAUSE_S
+from raftlog.client.wire import check, error_of
+from raftlog.codes import ApiKey, Code
+from raftlog.errors import MessageTooLarge, RaftlogError
+from raftlog.ids import TopicPartition
+from raftlog.records.text.lines import Consumed
+from raftlog.text.shell import shell_command
+
+from .unpacking import Batches, DamagedBatch, unreadable
+
+PARTITION_BYTES_MAX: Final = 1024 * 1024
+ANSWER_BYTES_MAX: Final = 8 * 1024 * 1024
+UNPACKED_BYTES_MAX: Final = 48 * 1024 * 1024  # Per compressed batch.
+SILENCE_S_MAX: Final = 5.0
+
+
+class Skipped(NamedTuple):
+    """Offsets that were left out because of damage. `problem` describes the first of them."""
+
+    key: TopicPartition
+    offsets: range
+    problem: str
+
+
+def fetch(
+    brokers: Brokers,
+    offsets: Mapping[TopicPartition, int],
+    *,
+    size_bytes: int,
+    retry_s: float,
+    leaders: Leaders | None = None,
+    is_committed: bool = False,
+) -> dict[TopicPartition, Batches | ClientError]:
+    """Return some batches of each partition from an offset on. A partition gets none if the answer of its broker is full. Raises ClientError."""
+
+    def ask(node_id: int, partitions: Sequence[TopicPartition]) -> dict[TopicPartition, Batches | ClientError]:
+        topics = [
+            {
+                "topic": topic,
+                "partitions": [
+                    {"partition": number, "fetch_offset": offsets[TopicPartition(topic, number)], "partition_max_bytes": size_bytes}
+                    for number in numbers
+                ],
+            }
+            for topic, numbers in grouped(partitions).items()
+        ]
+        fields = {"max_wait": 0, "min_bytes": 0, "max_bytes": ANSWER_BYTES_MAX, "isolation_level": int(is_committed), "topics": topics}
+        answer = brokers.ask(ApiKey.FETCH, fields, node_id=node_id, version_max=BY_NAME_VERSION_MAX)
+        check(answer.error_code)
+        found: dict[TopicPartition, Batches | ClientError] = {key: Batches(key, b"", offsets[key]) for key in partitions}
+        for topic in answer.responses:
+            for item in topic.partitions:
+                key = TopicPartition(topic.topic, item.partition_index)
+                end = item.last_stable_offset if is_committed else item.high_watermark
+                is_at_end = not item.error_code and not item.records and offsets[key] >= end
+                aborted = [(each.first_offset, each.producer_id) for each in item.aborted_transactions or ()] if is_committed else []
+                batches = Batches(key, bytes(item.records or b""), offsets[key], aborted=aborted, broker=f"broker {node_id}")
+                found[key] = error_of(Code.OFFSET_OUT_OF_RANGE if is_at_end else item.error_code) or batches
+        return found
+
+    return brokers.ask_leaders(offsets, ask, leaders=leaders, retry_s=retry_s)
+
+
+def read_windows(
+    brokers: Brokers,
+    windows: Mapping[TopicPartition, tuple[int, int]],
+    *,
+    is_committed: bool = False,
+    on_skipped: Callable[[Skipped], object] | None = None,
+) -> Iterator[Consumed]:
+    """Yield the records between these offsets, in the order of each partition.
+
+    Raises ClientError. Damage raises DamagedBatch, unless `on_skipped` is there to learn of it.
+    """
+    offsets = {key: start for key, (start, _) in windows.items()}
+    leaders = brokers.leaders({key.topic for key in windows})
+    answered_s = time.monotonic()
+    while offsets:
+        before = dict(offsets)
+        for key, data in fetch(
+            brokers, before, size_bytes=PARTITION_BYTES_MAX, retry_s=SILENCE_S_MAX, leaders=leaders, is_committed=is_committed
+        ).items():
+            end = windows[key][1]
+            try:
+                if isinstance(data, ClientError):
+                    _raise_unless_out_of_range(key, offsets[key], data)
+                    start, _ = bounds_of(brokers, [key], is_committed=False)[key]
+                    offsets[key] = start if start > offsets[key] else end
+                else:
+                    offsets[key] = yield from _records_in(data, end)
+            except DamagedBatch as error:
+                if on_skipped is None:
+                    raise
+                damaged = data.offset if isinstance(data, Batches) else offsets[key]
+                offsets[key] = _next_readable(brokers, key, range(damaged + 1, end), leaders)
+                on_skipped(Skipped(key, range(damaged, offsets[key]), str(error)))
+            if offsets[key] >= end:
+                del offsets[key]
+        if offsets != before:
+            answered_s = time.monotonic()
+        elif time.monotonic() - answered_s > SILENCE_S_MAX:
+            raise Unreachable(f"no records from the leader of {next(iter(offsets))} for {SILENCE_S_MAX:.0f} s")
+        else:  # A quota holds them back.
+            time.sleep(RETRY_PAUSE_S)
+
+
+def _next_readable(brokers: Brokers, key: TopicPartition, offsets: range, leaders: Leaders) -> int:
+    """Return an offset at which damage ends, or the end of `offsets`. Raises ClientError.
+
+    A damaged header does not say where its batch ends, so this is a binary search. It may also pass
+    intact records between two damaged batches.
+    """
+
+    def is_readable(offset: int) -> bool:
+        found = fetch(brokers, {key: offset}, size_bytes=1, retry_s=SILENCE_S_MAX, leaders=leaders)
+        data = found[key]
+        try:
+            if isinstance(data, ClientError):
+                _raise_unless_out_of_range(key, offset, data)
+            else:
+                list(_records_in(data, offset + 1))
+        except DamagedBatch:
+            return False
+        return True
+
+    return offsets.start + bisect_left(offsets, True, key=is_readable)
+
+
+def _raise_unless_out_of_range(key: TopicPartition, offset: int, problem: ClientError) -> None:
+    """An offset is out of range if the partition has no more records, or if its oldest ones were just deleted."""
+    if isinstance(problem, Refused) and problem.code == Code.CORRUPT_MESSAGE:
+        raise DamagedBatch(f"{key}: the leader can't read offset {offset} (see `raftlog doctor`)")
+    if is_retriable(problem):
+        raise Unreachable(f"no answer from the leader of {key} for {SILENCE_S_MAX:.0f} s: {problem}")
+    if not isinstance(problem, Refused):
+        raise problem
+    if problem.code != Code.OFFSET_OUT_OF_RANGE:
+        raise Refused(problem.code, f"{key.topic}: {problem}")
+
+
+def _records_in(batches: Batches, end: int) -> Generator[Consumed, None, int]:
+    """Yield the records before an offset, and return the offset from which to continue. Raises ClientError."""
+    key = batches.key
+    try:
+        for record in batches.until(end, size_bytes_max=UNPACKED_BYTES_MAX):
+            yield record._replace(timestamp_ms=None) if record.timestamp_ms == -1 else record
+    except MessageTooLarge:
+        start = batches.offset
+        command = shell_command("raftlog", "consume", "--partition", str(key.partition), "--offset", str(start), "--count", "1", names=[key.topic])
+        reason = f"the batch at offset {start} has more than {UNPACKED_BYTES_MAX >> 20} MiB when it is unpacked, which is too much for the console"
+        raise ClientError(f"{key}: {reason}; read it with: {command}") from None
+    except RaftlogError as error:
+        raise unreadable(key, batches.offset, error, batches.broker) from None
+    return batches.offset

@@ -1,0 +1,115 @@
+"""Which records `raftlog consume` and `Admin.consume` select: those with a key, with a text in the value, or with fields of a JSON value."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Sequence
+from itertools import count
+from typing import Any, Final, NamedTuple
+
+from raftlog.client.errors import ClientError, InvalidArgument
+from raftlog.records.text.lines import MISSING, Consumed, Respelled, field_of
+from raftlog.text import exact_json
+from raftlog.text.decoding import encode_argument
+
+CONDITION: Final = re.compile(r"(.+?)((?<!\s)\s++|)(!=|>=|<=|=|>|<)(.*)", re.DOTALL)  # The first operator counts.
+NOTES_MAX: Final = 20
+ORDERS: Final = {">": (1,), ">=": (0, 1), "<": (-1,), "<=": (-1, 0)}  # The results of comparing field and value that satisfy each operator.
+
+
+def compile_filter(
+    *,
+    key: str | bytes | None,
+    grep: str | None,
+    where: Sequence[str] | None,
+    note: Callable[[str], None] = lambda text: None,
+    is_library: bool = False,
+) -> Callable[[Consumed], bool]:
+    """Return a function that is true for the records that meet all conditions. Raises InvalidArgument; the function raises ClientError.
+
+    `note` is told of the first records that are left out because their fields can't be read. With `is_library`, errors name arguments instead
+    of options, and no signal handler is installed.
+    """
+    conditions: list[Callable[[Consumed], bool]] = []
+    if key is not None:
+        wanted = encode_argument(key) if isinstance(key, str) else key
+        conditions.append(_in_any_form(lambda record: record.key == wanted))
+    if grep is not None:
+        conditions.append(_in_any_form(_matching(grep, is_library=is_library)))
+    if where:
+        conditions.append(_having([_parse_condition(text, "where" if is_library else "--where") for text in where], note))
+    return lambda record: all(condition(record) for condition in conditions)
+
+
+def _in_any_form(is_met: Callable[[Consumed], bool]) -> Callable[[Consumed], bool]:
+    """A record also matches as earlier releases have printed it."""
+    return lambda record: is_met(record) or (isinstance(record, Respelled) and is_met(record.earlier()))
+
+
+def _matching(grep: str, *, is_library: bool) -> Callable[[Consumed], bool]:
+    from raftlog.text.patterns import TooSlow, searcher
+
+    try:
+        is_in = searcher(encode_argument(grep), may_signal=not is_library)
+    except ValueError as error:
+        raise InvalidArgument(f"{'grep' if is_library else '--grep'} {grep[:100]!r} is not a regular expression: {error}") from None
+
+    def matches(record: Consumed) -> bool:
+        try:
+            return record.value is not None and is_in(record.value)
+        except TooSlow as error:
+            raise ClientError(f"{_place(record)}: --grep: {error}") from None
+
+    return matches
+
+
+def _place(record: Consumed) -> str:
+    return f"{record.topic}-{record.partition}, offset {record.offset}"
+
+
+class FieldCondition(NamedTuple):
+    """A condition for a field of a JSON value, such as `amount>400`."""
+
+    path: str
+    operator: str
+    value: str
+
+    def is_met_in(self, documents: Sequence[Any]) -> bool:
+        """The documents are the forms of one value. Its field is unequal only if it is so in each form that has it."""
+        fields = (field_of(document, self.path) for document in documents)
+        results = [self._is_met(field) for field in fields if field is not MISSING]
+        return any(results) and (self.operator != "!=" or all(results))
+
+    def _is_met(self, found: Any) -> bool:
+        if self.operator in ("=", "!="):
+            return exact_json.is_equal(found, self.value) is (self.operator == "=")
+        order = exact_json.order(found, self.value)
+        return order is not None and order in ORDERS[self.operator]
+
+
+def _parse_condition(text: str, what: str) -> FieldCondition:
+    """Raises InvalidArgument."""
+    found = CONDITION.fullmatch(text)
+    if found is None:
+        raise InvalidArgument(f"{what} {text!r} is not like user.id=7, status!=paid or 'amount>400'")
+    path, blank, operator, value = found.groups()
+    return FieldCondition(path, operator, value.strip() if blank else value)
+
+
+def _having(conditions: Sequence[FieldCondition], note: Callable[[str], None]) -> Callable[[Consumed], bool]:
+    notes = count()
+
+    def has_fields(record: Consumed) -> bool:
+        try:
+            documents = [exact_json.loads(record.value or b"")]
+            if isinstance(record, Respelled):
+                documents.append(exact_json.loads(record.earlier().value or b""))
+            return all(condition.is_met_in(documents) for condition in conditions)
+        except RecursionError:
+            if next(notes) < NOTES_MAX:
+                note(f"{_place(record)} is left out: its JSON is nested too deeply to look at its fields")
+        except ValueError:
+            pass
+        return False
+
+    return has_fields

@@ -1,0 +1,28 @@
+"""Closes the iterators that a program leaves open, while their threads still run. Later they could not acknowledge or leave their group."""
+
+from __future__ import annotations
+
+import atexit
+import os
+from collections.abc import Generator
+from contextlib import suppress
+from typing import Final
+from weakref import WeakKeyDictionary
+
+from raftlog.client.errors import ClientError
+from raftlog.records.record import Record
+
+_open: Final[WeakKeyDictionary[Generator[Record, None, None], int]] = WeakKeyDictionary()  # Each with its process id.
+
+
+def closed_at_exit(records: Generator[Record, None, None]) -> Generator[Record, None, None]:
+    _open[records] = os.getpid()
+    return records
+
+
+@atexit.register
+def _close_all() -> None:
+    for records, process_id in list(_open.items()):
+        with suppress(ClientError, ValueError):  # ValueError: another thread is inside the iterator.
+            if process_id == os.getpid():
+                records.close()

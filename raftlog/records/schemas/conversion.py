@@ -1,0 +1,148 @@
+"""Converts whole records with the schemas of a registry: which parts, with which schema, and what is reported if that fails."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from functools import partial
+from itertools import chain
+from typing import Any, Final
+
+from raftlog.client.errors import ClientError
+from raftlog.records.text.lines import Consumed, Record, Refuse, Respelled, take_or_raise
+
+from .codec import Codec, Part, SchemaId, Unconvertible, frame_of, header_of
+
+PARTS: Final[tuple[Part, ...]] = ("key", "value")
+PROBLEMS_REPORTED_MAX: Final = 20  # Each is about another schema.
+LENGTH: Final = 'begins with its own length, which is no part of it if an earlier `raftlog produce` wrote it with the schema "bytes"'
+
+
+class Decoder:
+    """Converts the values of records to JSON, and the keys if the registry has a schema for the keys of their topic.
+
+    What can't be converted stays as it is, and the record gets the reason. Raises ClientError if the registry does not answer.
+    """
+
+    def __init__(self, codec: Codec, subjects: Collection[str], *, warn: Callable[[str], None] | None) -> None:
+        """`subjects` are those of the topics that the registry has. `warn` gets one problem for each schema."""
+        self._codec, self._subjects, self._warn = codec, subjects, warn
+        self._reported: set[object] = set()
+
+    def __call__(self, record: Consumed) -> Consumed:
+        earlier: dict[str, Callable[[], bytes]] = {}
+        if self.has_key_schema(record):
+            record = self._decoded(record, "key", earlier)
+        record = self._decoded(record, "value", earlier)
+        if not earlier:
+            return record
+        respelled = Respelled(*record)
+        respelled.conversions = earlier
+        return respelled
+
+    def has_key_schema(self, record: Consumed) -> bool:
+        """The first byte does not tell: most keys that are numbers begin with 0, too."""
+        return subject_of(record.topic, "key") in self._subjects or any(name == header_of("key") for name, _ in record.headers)
+
+    def schemas_of(self, raw: Consumed, shown: Consumed) -> dict[Part, SchemaId]:
+        """Return the schemas that have made one record of the other."""
+        parts = [part for part in PARTS if getattr(raw, part) is not None and not getattr(shown, f"{part}_problem")]
+        parts = [part for part in parts if part == "value" or self.has_key_schema(raw)]
+        frames = {part: frame_of(getattr(raw, part), part, raw.headers, subject_of(raw.topic, part)) for part in parts}
+        return {part: frame.schema_id for part, frame in frames.items() if frame is not None}
+
+    def _decoded(self, record: Consumed, part: Part, earlier: dict[str, Callable[[], bytes]]) -> Consumed:
+        """Convert one part, and note in `earlier` how to get its earlier form, if it may have one."""
+        data, subject = getattr(record, part), subject_of(record.topic, part)
+        if data is None:
+            return record
+        frame = frame_of(data, part, record.headers, subject)
+        try:
+            text = self._codec.decode_frame(frame)
+        except Unconvertible as problem:
+            reason = f"the {part} {problem}"
+            self._report(record, (part, problem.schema_id), reason)
+            if problem.schema_id is None:
+                return record._replace(plain=(*record.plain, part)) if subject in self._subjects else record
+            return record._replace(key_problem=reason) if part == "key" else record._replace(value_problem=reason)
+        assert frame is not None
+        schema: Any = self._codec.format(frame.schema_id)
+        if hasattr(schema, "to_earlier_json"):  # Only Avro has changed.
+            if schema.has_earlier_json:
+                earlier[part] = partial(schema.to_earlier_json, frame.payload)
+            if schema.may_have_length(frame.payload):
+                self._report(record, (part, frame.schema_id, LENGTH), f"the {part} {LENGTH}")
+        return record._replace(key=text) if part == "key" else record._replace(value=text)
+
+    def _report(self, record: Consumed, cause: object, reason: str) -> None:
+        if self._warn is not None and cause not in self._reported and len(self._reported) < PROBLEMS_REPORTED_MAX:
+            self._reported.add(cause)
+            self._warn(f"{record.topic}-{record.partition}, offset {record.offset}: {reason}")
+
+
+def subject_of(topic: str, part: Part) -> str:
+    return f"{topic}-{part}"
+
+
+def encoded(
+    codec: Codec,
+    records: Iterable[Record],
+    topic: str,
+    schemas: Mapping[Part, list[SchemaId]],
+    refuse: Refuse | None,
+    *,
+    is_chosen: bool = False,
+    is_exact: bool = False,
+    check: Callable[[Record, Part], str | None] = lambda record, part: None,
+) -> Iterator[Record]:
+    """Convert each part with the first of its schemas that it fits. A part without any stays as it is. Raises ClientError.
+
+    A schema that a header of the record names comes first, unless the one of the values `is_chosen` by the user. `check` returns
+    why a part must not be converted. `is_exact` is that of `Codec.encode`.
+    """
+    for number, record in enumerate(records, 1):
+        try:
+            for part in PARTS:
+                if getattr(record, part) is not None and part not in record.as_bytes:
+                    if schemas[part] and (reason := check(record, part)):
+                        raise ClientError(f"the {part} of record {number} {reason}")
+                    headers = record.headers if part == "key" or not is_chosen else []
+                    named = frame_of(b"", part, headers, subject_of(record.source or topic, part)) if headers else None
+                    choices = schemas[part] if named is None else [named.schema_id, *schemas[part]]
+                    record = _with_encoded(codec, record, part, choices, number, is_exact=is_exact)
+        except ClientError as problem:
+            take_or_raise(refuse, record.line, problem)
+        else:
+            yield record
+
+
+def _with_encoded(codec: Codec, record: Record, part: Part, schemas: list[SchemaId], number: int, *, is_exact: bool) -> Record:
+    problem = None
+    forms: Iterable[tuple[SchemaId, bytes]] = [(schema_id, getattr(record, part)) for schema_id in schemas]
+    if record.other_forms is not None:
+        forms = chain(forms, record.other_forms(part))
+    for schema_id, text in forms:
+        try:
+            if part == "value" and record.row is not None:
+                data = codec.encode_row(record.row.cells, schema_id)
+            else:
+                data = codec.encode(text, schema_id, part, is_exact=is_exact)
+        except Unconvertible as error:
+            if schema_id in schemas:  # The user should hear of the newest schema, and not of an old version.
+                problem = error
+            continue
+        # Deserializers believe the header, so it must go if it does not name this schema and message.
+        header = dict(record.headers).get(header_of(part))
+        if header and data.startswith(header):
+            data = data[len(header) :]
+        elif header is not None:
+            record = record._replace(headers=[each for each in record.headers if each[0] != header_of(part)])
+        return record._replace(key=data) if part == "key" else record._replace(value=data)
+    if problem is None:
+        return record
+    if record.row is None:
+        raise ClientError(f"the {part} of record {number} {problem}")
+    found = problem.mismatch
+    if part == "key" or found is None or not found.path:
+        raise ClientError(f"line {record.row.line}: the {part} {problem}")
+    reason = found if len(found.path) > 1 else found.reason
+    raise ClientError(f"line {record.row.line}, column {found.path[0]}: {reason} (schema {problem.schema_id})")

@@ -1,0 +1,96 @@
+"""Reads records as a member of a share group: each record goes to one member, which acknowledges it."""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Callable, Generator, Sequence
+from typing import TYPE_CHECKING, Final
+
+from raftlog.client.errors import Refused, Unreachable
+from raftlog.client.session import Session
+from raftlog.codes import Code
+from raftlog.records.reading.reader import POLL_S, SILENCE_S_MAX, Events
+from raftlog.records.text.lines import Consumed
+
+if TYPE_CHECKING:
+    from .share_fetcher import Delivery
+
+ACCEPT: Final = "accept"
+RELEASE: Final = "release"
+REJECT: Final = "reject"
+JOIN_S_MAX: Final = 15.0  # The longest wait for the first records.
+LOCK_S_MIN: Final = 1.0  # No group has shorter locks.
+
+
+class ShareReader:
+    """A member of a share group. Call `close` at the end."""
+
+    def __init__(self, session: Session, topics: Sequence[str], group: str, *, events: Events, decode: Callable[[Consumed], Consumed] | None) -> None:
+        """Join the group. Raises Unreachable."""
+        from .share_fetcher import ShareFetcher  # It imports the whole protocol, which --help does not need.
+
+        self._session, self._group, self._events, self._decode = session, group, events, decode
+        self._fetcher = ShareFetcher(session, group, topics, on_outage=events.outage)
+
+    def close(self) -> None:
+        """Leave the group. Records that were not acknowledged go to other members."""
+        self._fetcher.close()
+
+    def records(self, *, answer: str, count: int | None = None, follow: bool = False, may_repeat: bool = True) -> Generator[Consumed]:
+        """Yield records, and acknowledge them with `answer` after `Events.flush`. Without `follow`, end when no more come. Raises ClientError.
+
+        Unless `may_repeat`, it ends after it has released one fetch: more rounds would use up the record's deliveries.
+        """
+        from .acquired import ACCEPTED, REJECTED, RELEASED
+
+        kind = {ACCEPT: ACCEPTED, RELEASE: RELEASED, REJECT: REJECTED}[answer]
+        yielded = 0
+        quiet_s_max = math.inf if follow else JOIN_S_MAX
+        while yielded != count and (delivery := self._next(quiet_s_max, count and count - yielded)) is not None:
+            before, polled_s, is_finished = yielded, time.monotonic(), False
+            try:
+                for part in delivery.parts.values():
+                    for record in part.records():
+                        yield record if self._decode is None else self._decode(record)
+                        part.handled(record)
+                        if (yielded := yielded + 1) == count:
+                            break
+                    if yielded == count:
+                        break
+                is_finished = True
+            finally:  # Also if the caller has stopped early.
+                self._events.flush()
+                failure = self._fetcher.acknowledge(delivery, kind)
+                has_lost_locks = isinstance(failure, Refused) and failure.code == Code.INVALID_RECORD_STATE
+                busy_s = time.monotonic() - polled_s
+                is_too_slow = is_finished and has_lost_locks and busy_s >= LOCK_S_MIN  # A new leader has no locks either.
+                if failure is not None and yielded > before and not is_too_slow:
+                    self._events.warn(f"group {self._group}: {yielded - before} records may come again, as their acknowledgement failed: {failure}")
+            if problem := next((part.problem for part in delivery.parts.values() if part.problem), None):
+                raise problem
+            if is_too_slow:
+                self._events.too_slow(
+                    f"group {self._group}: {yielded - before} records of one fetch took {busy_s:.0f} s, and their locks ran out, so they are "
+                    "delivered again. Raise the group's share.record.lock.duration.ms, or lower share.partition.max.record.locks"
+                )
+            if yielded > before:
+                if answer == RELEASE and not may_repeat:
+                    return
+                quiet_s_max = math.inf if follow else self._session.timeout_s
+
+    def _next(self, quiet_s_max: float, count_max: int | None) -> Delivery | None:
+        """Return the next records, or None if the leaders have had none for `quiet_s_max`. Raises ClientError, Unreachable."""
+        quiet_s = failing_s = 0.0
+        while quiet_s < quiet_s_max:
+            began_s = time.monotonic()
+            self._events.polling()
+            if (delivery := self._fetcher.next(POLL_S, count_max=count_max)) is not None:
+                return delivery
+            if (trouble := self._fetcher.trouble) is None:
+                quiet_s += time.monotonic() - began_s
+            elif (failing_s := failing_s + time.monotonic() - began_s) > SILENCE_S_MAX and quiet_s_max < math.inf:
+                raise Unreachable(f"group {self._group}: {trouble}; no record arrived for {SILENCE_S_MAX:.0f} s")
+        if not self._fetcher.was_assigned:
+            raise Unreachable(f"group {self._group} has assigned no partition for {quiet_s_max:.0f} s: is __share_group_state available?")
+        return None

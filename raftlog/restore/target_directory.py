@@ -1,0 +1,220 @@
+"""The options of a restore, and the directory that it fills.
+
+The folder `.restore` stays in the directory until all is written, and `raftlog up` refuses to start meanwhile. The settings of the nodes
+have another name until then, so that `raftlog start` finds none.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import shutil
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from raftlog.client.errors import ClientError, InvalidArgument
+from raftlog.ids import METADATA_TOPIC, new_kafka_id
+from raftlog.local.files.machine_files import start_command
+from raftlog.local.files.node_files import (
+    CONFIG_FILE,
+    DATA_DIRECTORY,
+    FOLDER,
+    OF_ONE_NODE,
+    check_path,
+    config_of,
+    edit_properties,
+    node_numbers,
+    voters_of,
+)
+from raftlog.local.monitoring.prometheus import ALERTS_FILE
+from raftlog.local.monitoring.prometheus import CONFIG_FILE as PROMETHEUS_FILE
+from raftlog.local.nodes.new_node import CLIENT_PORT, METRICS_PORT, addresses_of_voters, prepare_node
+from raftlog.local.up.cluster_files import NODES_DEFAULT, prepare_cluster
+from raftlog.local.up.first_start import MARK, FirstStart
+from raftlog.local.up.last_start import FILE as LAST_START_FILE
+from raftlog.local.up.running import LOCK_FILE, RESTORE_FOLDER, RUNNING_FILE, locked
+from raftlog.local.up.up_options import UpOptions
+from raftlog.restore.moments import At
+from raftlog.system.files import patiently, sync_directory
+from raftlog.text.shell import shell_command
+
+HELD_CONFIG: Final = f"{CONFIG_FILE}.restoring"
+READ_ONLY: Final = "archive.read.only"
+HARMLESS: Final = frozenset({LOCK_FILE, RUNNING_FILE, "lost+found"})  # A directory with nothing else counts as empty.
+
+
+@dataclass(frozen=True, kw_only=True)
+class RestoreOptions:
+    """What the options of `raftlog restore` say. Raises ClientError."""
+
+    archive: str  # A directory, or s3://BUCKET/PREFIX.
+    directory: Path
+    nodes: int | None = None
+    voters: str | None = None  # ID@HOST:PORT,… for nodes that run on other machines.
+    base_port: int | None = None
+    host: str | None = None
+    advertise: str | None = None
+    secure: bool = False
+    insecure: bool = False
+    security: Path | None = None  # A copy of the folder `security` of the lost cluster.
+    settings: Mapping[str, str] = field(default_factory=dict)  # They are written into the files of all nodes.
+    topics: Sequence[str] = ()
+    deleted: Sequence[str] = ()
+    at: At = None  # A time in milliseconds, or "latest": all partitions are cut at that moment.
+    download: bool = False  # The new cluster has all records on its disks, and no archive.
+    verify: bool = False  # Read the contents of remote segments, too.
+    read_only: bool = False
+    accept_loss: bool = False
+    keep_expired: bool = False  # All topics with records get retention.ms=-1, so that none expires.
+    drop_expired: bool = False  # The new cluster may delete such records, however many they are.
+    dry_run: bool = False
+    yes: bool = False  # Take the archive even from a running cluster.
+
+    def __post_init__(self) -> None:
+        object.__setattr__(self, "directory", self.directory.absolute())
+        check_path(self.directory)
+        if self.nodes is not None and self.nodes < 1:
+            raise InvalidArgument(f"a cluster needs at least one node, not {self.nodes}")
+        if self.insecure and (self.secure or self.security is not None):
+            raise InvalidArgument("--insecure excludes --secure and --security")
+        if self.keep_expired and self.drop_expired:
+            raise InvalidArgument("--keep-expired excludes --drop-expired")
+        if self.voters is not None and (self.nodes, self.host, self.advertise) != (None, None, None):
+            raise InvalidArgument("--voters names the nodes and their machines, so it excludes --nodes, --host and --advertise")
+        if self.voters is not None and len(self.node_ids) != len(self.voters.split(",")):
+            raise InvalidArgument(f"--voters {self.voters} is not ID@HOST:PORT,… with a different id for each node")
+        if wrong := next((name for name in self.settings if name in OF_ONE_NODE or name == "controller.quorum.voters"), None):
+            raise InvalidArgument(f"--set {wrong} would be the same for all nodes; see --nodes, --voters, --host and --base-port")
+        if isinstance(self.at, int) and self.takes_over and not self.dry_run:
+            raise InvalidArgument("--at TIME needs --read-only or --download, so that the archive keeps the later records. --at latest does not")
+        if READ_ONLY in self.settings:
+            raise InvalidArgument(f"use --read-only instead of --set {READ_ONLY}")
+
+    @property
+    def takes_over(self) -> bool:
+        """True if the new cluster becomes the owner of the archive."""
+        return not self.read_only and not self.download
+
+    @property
+    def node_ids(self) -> list[int]:
+        if self.voters is not None:
+            return sorted(voters_of({"controller.quorum.voters": self.voters}))
+        return list(range(1, (self.nodes or NODES_DEFAULT) + 1))
+
+
+class Prepared(NamedTuple):
+    """The settings of each node, under the name that they have until the end, and the commands that start the cluster."""
+
+    configs: list[Path]
+    start_commands: list[str]
+
+
+def check_is_empty(directory: Path) -> None:
+    """Raise ClientError unless the directory is missing, empty, or has only what an interrupted restore has left. Raises OSError."""
+    names = {path.name for path in directory.iterdir()} - HARMLESS if directory.exists() else set()
+    has_run = any(directory.glob(f"node-*/{DATA_DIRECTORY}/{METADATA_TOPIC}-0/*"))
+    if RESTORE_FOLDER in names and not has_run:
+        names -= {path.name for path in _written(directory)}
+    if names:
+        raise ClientError(f"{directory} is not empty: it has {min(names)}. A restore makes a new cluster, so choose another --dir")
+
+
+def _written(directory: Path) -> list[Path]:
+    """Return all that a restore may have written. The mark comes last."""
+    nodes = (config_of(directory, number).parent for number in node_numbers(directory))
+    files = (directory / name for name in (FOLDER, PROMETHEUS_FILE, ALERTS_FILE, LAST_START_FILE, MARK))
+    return [*nodes, *files, *directory.glob("*.tmp"), directory / RESTORE_FOLDER]
+
+
+def _remove(paths: Sequence[Path]) -> None:
+    for path in paths:
+        if path.is_dir():
+            shutil.rmtree(path)
+        else:
+            path.unlink(missing_ok=True)
+
+
+@contextlib.contextmanager
+def filling(directory: Path) -> Iterator[Path]:
+    """Lock the directory, and yield a folder for downloads. After an error, the directory is empty again. Raises ClientError, OSError."""
+    check_is_empty(directory)
+    with locked(directory):
+        check_is_empty(directory)
+        _remove(_written(directory))
+        (folder := directory / RESTORE_FOLDER).mkdir(mode=0o700)
+        sync_directory(str(directory))
+        try:
+            yield folder
+        except BaseException:
+            with contextlib.suppress(OSError):  # Then the mark stays.
+                _remove(_written(directory))
+            raise
+        for held in directory.glob(f"node-*/{HELD_CONFIG}"):
+            patiently(held.replace, held.with_name(CONFIG_FILE))
+            sync_directory(str(held.parent))
+        shutil.rmtree(folder)
+        sync_directory(str(directory))
+
+
+def ignores_case(folder: Path) -> bool:
+    """Return True if the disk of the folder for downloads does. Raises OSError."""
+    (folder / "case").touch()
+    return (folder / "CASE").exists()
+
+
+def prepare_nodes(options: RestoreOptions, directory: Path, settings: Mapping[str, str], *, is_secure: bool) -> Prepared:
+    """Write the files of nodes without data. A secure cluster has its folder `security` already. Raises ClientError, ConfigError, OSError."""
+    configs = [config_of(directory, number) for number in options.node_ids]
+    if options.voters is not None:
+        commands = _prepare_for_machines(options, options.voters, directory, settings, is_secure=is_secure)
+    else:
+        prepare_cluster(_up_options(options, directory, is_secure=is_secure), warn=lambda _: None)
+        FirstStart(directory).done()
+        for config in configs:
+            edit_properties(config, settings)
+        commands = [shell_command("raftlog", "up", "--dir", directory)]
+    for config in configs:
+        patiently(config.replace, config.with_name(HELD_CONFIG))
+    return Prepared([config.with_name(HELD_CONFIG) for config in configs], commands)
+
+
+def _up_options(options: RestoreOptions, directory: Path, *, is_secure: bool) -> UpOptions:
+    """Raises InvalidArgument."""
+    return UpOptions(
+        directory=directory,
+        nodes=len(options.node_ids),
+        base_port=options.base_port,
+        host=options.host,
+        advertise=options.advertise,
+        secure=is_secure,
+        insecure=options.insecure,
+    )
+
+
+def _prepare_for_machines(options: RestoreOptions, voters: str, directory: Path, settings: Mapping[str, str], *, is_secure: bool) -> list[str]:
+    """Give each node a directory that is complete in itself, as `raftlog quorum init` does."""
+    cluster_id, commands, port = new_kafka_id(), [], options.base_port
+    clients = addresses_of_voters(voters, port or CLIENT_PORT, 1)
+    metrics = addresses_of_voters(voters, METRICS_PORT if port is None else port + 2 * len(clients), 1)
+    for node_id in options.node_ids:
+        home = config_of(directory, node_id).parent
+        if is_secure:
+            home.mkdir()
+            shutil.copytree(directory / FOLDER, home / FOLDER)
+        overrides = {"metrics.listener": metrics[node_id], **settings}
+        node = prepare_node(
+            home, node_id=node_id, voters=voters, cluster_id=cluster_id, listener=clients[node_id], secure=is_secure, overrides=overrides
+        )
+        if node.is_exposed and not options.insecure:
+            raise InvalidArgument("everybody who reaches these machines would have access; add --secure, or --insecure to allow that")
+        commands.append(start_command(node.config, insecure=node.is_exposed))
+    _remove([directory / FOLDER])
+    return commands
+
+
+def check_outside(directory: Path, url: str) -> None:
+    """Raise InvalidArgument if the new cluster would be inside its archive."""
+    if "://" not in url and Path(os.path.realpath(directory)).is_relative_to(os.path.realpath(url)):
+        raise InvalidArgument(f"{directory} is inside the archive {url}: choose another --dir")

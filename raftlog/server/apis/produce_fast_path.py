@@ -1,0 +1,276 @@
+"""Produce requests that are like the client's last one: nearly all. Their batches are appended together at the end of the loop's turn.
+
+A request comes here before the dispatcher gets it. It is only taken if each of its batches is ordinary (see `joint_appends.py`). All others
+are handled by `ProduceHandler`, which also finds the errors.
+
+The order is kept: a log appends what was gathered before anything else, and a connection sends its responses in the order of its
+requests.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from itertools import islice
+from time import perf_counter
+from typing import Final, TypeAlias
+
+from raftlog.broker.replication.joint_appends import GATHERED_BYTES_MAX, JointAppends
+from raftlog.broker.replication.partitions.partition import Partition
+from raftlog.broker.replication.replicas import ReplicaManager
+from raftlog.environment import Clock
+from raftlog.ids import INTERNAL_TOPICS, NO_TIMESTAMP, Offset, TopicName
+from raftlog.network.connection import RequestContext, ServerConnection, Slot
+from raftlog.protocol.apis import ApiKey
+from raftlog.protocol.frames import FRAME_LENGTH, MalformedFrame
+from raftlog.protocol.messages import parse_request_header
+from raftlog.protocol.primitives import INT16
+from raftlog.protocol.produce import FoundRecords, ProducedPartition, ProduceRequest, RepeatedRequest, RepeatedResponse, parse_produce_request
+from raftlog.server.apis.produce import ProduceHandler
+from raftlog.server.apis.produce_returning_clients import ReturningClients
+from raftlog.server.authorization.access import Access
+from raftlog.server.dispatch.quotas import QuotaMeter
+from raftlog.server.dispatch.router import Router
+
+REQUEST_BYTES_MAX: Final = 256 * 1024  # A taken request is copied.
+VERSION_MIN: Final = 7  # `ProduceHandler` refuses zstd in older versions.
+
+_PRODUCE: Final = INT16.pack(ApiKey.PRODUCE)
+
+_Outcome: TypeAlias = tuple[int, Offset, Offset] | tuple[int, Exception]
+"""A partition's index, with the first offset of its batch and the log's start, or with an error."""
+
+
+class LastRequest:
+    """The constant parts of a connection's last produce request. The next one may be for other partitions of the same topics."""
+
+    __slots__ = ("acks", "acls", "body_offset", "context", "hosted", "is_transactional", "names", "produce", "repeated", "response", "topics")
+
+    def __init__(
+        self,
+        produce: RepeatedProduce,
+        frame: memoryview,
+        body_offset: int,
+        context: RequestContext,
+        request: ProduceRequest,
+        hosted: list[Mapping[int, Partition]],
+        names: list[TopicName],
+        acls: object,
+    ) -> None:
+        """`hosted` and `names` have an item for each batch: the partitions of its topic on this broker, and the topic's name."""
+        self.produce = produce
+        self.repeated = RepeatedRequest(frame, body_offset, context.api_version, request)
+        self.topics = [(topic, len(items)) for topic, items in request.topics]
+        self.response = RepeatedResponse(context.api_version, self.topics)
+        self.context = context  # All requests like this one share it. It has the correlation id of the first.
+        self.body_offset = body_offset
+        self.hosted = hosted
+        self.names = names
+        self.acls = acls  # They have allowed the request.
+        self.acks = request.acks, request.timeout_ms
+        self.is_transactional = request.transactional_id is not None
+
+
+class TakenRequest(Slot):
+    """A produce request whose batch was gathered; a `Sender`. With several batches, each has a `TakenBatch` as its sender."""
+
+    __slots__ = ("_index", "acks", "correlation_id", "last", "size_bytes")
+
+    def __init__(self, last: LastRequest, correlation_id: int, index: int, size_bytes: int) -> None:
+        self.context = last.context  # As `Slot` does: its call would cost 0.2 µs.
+        self.arrived_s = perf_counter()
+        self.future = None
+        self.is_done = False
+        self.last = last
+        self.acks = last.acks
+        self.correlation_id = correlation_id
+        self.size_bytes = size_bytes
+        self._index = index
+
+    def acknowledged(self, first_offset: Offset, log_start_offset: Offset) -> None:
+        last = self.last
+        last.produce.answer(self, last.response.encode_one(self.correlation_id, self._index, first_offset, log_start_offset))
+
+    def failed(self, error: Exception) -> None:
+        self.last.produce.answer_outcomes(self, [(self._index, error)])
+
+
+class TakenBatch:
+    """One of several batches of a request; a `Sender`. The last one to get its outcome answers the request."""
+
+    __slots__ = ("_index", "_outcomes", "_place", "_request", "acks")
+
+    def __init__(self, request: TakenRequest, outcomes: dict[int, _Outcome], place: int, index: int) -> None:
+        self.acks = request.acks
+        self._request = request
+        self._outcomes = outcomes
+        self._place = place
+        self._index = index
+
+    def acknowledged(self, first_offset: Offset, log_start_offset: Offset) -> None:
+        self._end((self._index, first_offset, log_start_offset))
+
+    def failed(self, error: Exception) -> None:
+        self._end((self._index, error))
+
+    def _end(self, outcome: _Outcome) -> None:
+        outcomes, last = self._outcomes, self._request.last
+        outcomes[self._place] = outcome
+        if len(outcomes) == len(last.hosted):
+            last.produce.answer_outcomes(self._request, [outcomes[place] for place in range(len(outcomes))])
+
+
+class RepeatedProduce:
+    """The produce requests of all connections in one turn of the event loop; an `Express`."""
+
+    def __init__(
+        self, replicas: ReplicaManager, clock: Clock, handler: ProduceHandler, router: Router, quotas: QuotaMeter, access: Access | None
+    ) -> None:
+        self._replicas = replicas
+        self._handler = handler
+        self._router = router
+        self._quotas = quotas
+        self._access = access
+        self._loop = asyncio.get_running_loop()  # Before Python 3.12, this function makes a system call.
+        self._appends = JointAppends(replicas, clock)
+        self._answered: dict[ServerConnection, None] = {}
+        self._is_scheduled = False
+        self._answers = 0  # Requests that are answered at the end of the turn.
+        self._returning = ReturningClients()
+
+    def take(self, connection: ServerConnection, frame: memoryview) -> Slot | None:
+        """Handle a request if all its batches can be gathered."""
+        size_bytes = len(frame)
+        if size_bytes > REQUEST_BYTES_MAX:
+            return None
+        last: LastRequest | None = connection.last_produced
+        copy = frame.tobytes()
+        found = None if last is None else last.repeated.find_records(copy)
+        if found is None or last is None or (self._access is not None and last.acls is not self._access.acls):
+            if not copy.startswith(_PRODUCE):
+                return None
+            last = connection.last_produced = self._learn(connection, frame)
+            found = None if last is None else last.repeated.find_records(copy)
+            if last is None or found is None:
+                return None
+        if self._router.measure is not None and self._quotas.limits_of(last.context).request is not None:
+            return None
+        if not self._is_scheduled:
+            self._is_scheduled = True
+            self._loop.call_soon(self._end_turn)
+        appends = self._appends
+        if appends.size_bytes + size_bytes > GATHERED_BYTES_MAX:
+            appends.append()
+        correlation_id, batches = found
+        index, start, end = batches[0]
+        request = TakenRequest(last, correlation_id, index, size_bytes)
+        if len(batches) == 1:
+            partition = last.hosted[0].get(index)
+            if partition is None or not appends.take(partition, copy, start, end, request, last.is_transactional):
+                _forget_unless_led(connection, partition)
+                return None
+        elif not self._take_several(request, copy, batches):
+            return None
+        self._returning.came += 1
+        return request
+
+    def _take_several(self, request: TakenRequest, frame: bytes, batches: Sequence[FoundRecords]) -> bool:
+        """Gather all batches of a request, or none."""
+        last, appends = request.last, self._appends
+        outcomes: dict[int, _Outcome] = {}
+        taken: list[Partition] = []
+        for place, (index, start, end) in enumerate(batches):
+            partition, sender = last.hosted[place].get(index), TakenBatch(request, outcomes, place, index)
+            if partition is None or not appends.take(partition, frame, start, end, sender, last.is_transactional):
+                _forget_unless_led(last.context.connection, partition)
+                for each in taken:
+                    appends.give_back(each)
+                return False
+            taken.append(partition)
+        return True
+
+    def _learn(self, connection: ServerConnection, frame: memoryview) -> LastRequest | None:
+        """Return what is to be remembered of a request, or None if requests like this one can't be taken."""
+        try:
+            api_key, version, correlation_id, client_id, body_offset = parse_request_header(frame)
+            if not self._router.is_open or not VERSION_MIN <= version <= self._router.advertised[api_key][1]:
+                return None
+            request = parse_produce_request(frame[body_offset:], version)
+        except MalformedFrame:
+            return None
+        if request.acks not in (-1, 1) or not request.topics:
+            return None
+        context = RequestContext(connection, api_key, version, correlation_id, client_id, connection.listener_name, connection.principal)
+        hosted: list[Mapping[int, Partition]] = []
+        names: list[TopicName] = []
+        for topic, items in request.topics:
+            partitions = self._replicas.partitions_of(topic)
+            first = partitions.get(items[0][0]) if items else None
+            if first is None or first.leading is None or any(records is None for _, records in items):
+                return None
+            if not self._may_write(context, first.name.topic, request.transactional_id):
+                return None
+            hosted += [partitions] * len(items)
+            names += [first.name.topic] * len(items)
+        acls = None if self._access is None else self._access.acls
+        return LastRequest(self, frame, body_offset, context, request, hosted, names, acls)
+
+    def _may_write(self, context: RequestContext, topic: TopicName, transactional_id: str | None) -> bool:
+        return topic not in INTERNAL_TOPICS and (self._access is None or self._access.may_produce(context, topic, transactional_id))
+
+    def answer(self, request: TakenRequest, frame: bytes) -> None:
+        """Send a response at the end of the turn. `frame` begins with its length."""
+        connection = request.context.connection
+        if self._router.measure is None:
+            connection.answer(request, frame)
+        else:
+            body_bytes = request.size_bytes - request.last.body_offset
+            connection.answer(request, self._quotas.charge_produced(request.context, [frame[FRAME_LENGTH.size :]], body_bytes))
+        self._answered[connection] = None
+        self._answers += 1
+        if not self._is_scheduled:
+            self._is_scheduled = True
+            self._loop.call_soon(self._end_turn)
+
+    def answer_outcomes(self, request: TakenRequest, outcomes: Sequence[_Outcome]) -> None:
+        """Answer a request with several batches, or with errors."""
+        last = request.last
+        offsets = [outcome for outcome in outcomes if len(outcome) == 3]
+        if len(offsets) == len(outcomes):
+            self.answer(request, last.response.encode(request.correlation_id, offsets))
+            return
+        produced = [
+            ProducedPartition(outcome[0], 0, outcome[1], NO_TIMESTAMP, outcome[2]) if len(outcome) == 3 else self._handler.refused(name, *outcome)
+            for name, outcome in zip(last.names, outcomes, strict=True)
+        ]
+        remaining = iter(produced)
+        topics = [(topic, list(islice(remaining, count))) for topic, count in last.topics]
+        response = self._handler.encode(last.context, topics, correlation_id=request.correlation_id)
+        self.answer(request, FRAME_LENGTH.pack(len(response)) + response)
+
+    def _end_turn(self) -> None:
+        if self._returning.expected and not self._answered and self._returning.are_coming(self._loop.time()):
+            self._loop.call_soon(self._end_turn)
+            return
+        self._is_scheduled = False
+        self.finish()
+
+    def finish(self) -> None:
+        """Append what was gathered, then send the answers that are ready: one call for each connection."""
+        waited = self._answers  # For followers, or for the disk. The others are answered by the append.
+        was_scheduled, self._is_scheduled = self._is_scheduled, True  # These answers leave below, and need no further turn.
+        try:
+            self._appends.append()
+        finally:
+            self._is_scheduled = was_scheduled
+        self._answers = 0
+        self._returning.answered(waited)
+        answered, self._answered = self._answered, {}
+        for connection in answered:
+            connection.send_answers()
+
+
+def _forget_unless_led(connection: ServerConnection, partition: Partition | None) -> None:
+    """Forget the last request if this broker does not lead the partition. Its topic may have been deleted, and be there again."""
+    if partition is None or partition.leading is None:
+        connection.last_produced = None

@@ -1,0 +1,99 @@
+"""Reads the copies of partitions and the brokers' progress from an archive. Brokers and the restore share this.
+
+Each function raises StoreError.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Final
+
+from raftlog.core.archive import backups, progress
+from raftlog.core.archive.backups import COPIES, HEAD, Head, Listing, Piece, Stamp, copy_folder, copy_key, head_stamps
+from raftlog.core.archive.envelope import unpack
+from raftlog.core.archive.objects import LOG
+from raftlog.core.archive.progress import PROGRESS, Position, Progress, positions_of
+from raftlog.core.archive.segments import RemoteName
+from raftlog.environment import ObjectStore
+from raftlog.errors import ObjectDamaged, ObjectMissing, StoreError
+from raftlog.ids import TopicId
+from raftlog.storage.stores.limits import LIST_BYTES_MAX, get_limited
+
+KEYS_PER_SLICE: Final = 100  # About a millisecond.
+ATTEMPTS_MAX: Final = 10  # A running broker adds and deletes objects between two requests.
+
+
+async def list_copies(store: ObjectStore, prefix: str = COPIES) -> dict[RemoteName, Listing]:
+    """Return the objects of each copy."""
+    found: dict[RemoteName, dict[tuple[Stamp, str], int]] = {}
+    count = 0
+    async for stored in store.list(prefix):
+        if (parsed := backups.parse_key(stored.key)) is not None:
+            found.setdefault(parsed[0], {})[parsed[1:]] = stored.size_bytes
+        if (count := count + 1) % KEYS_PER_SLICE == 0:
+            await asyncio.sleep(0)
+    return dict(found)
+
+
+async def list_copy(store: ObjectStore, name: RemoteName) -> Listing:
+    return (await list_copies(store, copy_folder(name))).get(name, {})
+
+
+async def get_head(store: ObjectStore, name: RemoteName, stamp: Stamp) -> Head:
+    return Head.decode(name, stamp, await get_limited(store, copy_key(name, stamp) + HEAD, LIST_BYTES_MAX))
+
+
+async def read_head(store: ObjectStore, name: RemoteName, listing: Listing, *, notice: Callable[[str], None]) -> Head | None:
+    """Return the newest head that is whole and has all its pieces. `notice` gets a line for each newer one.
+
+    Return None if the copy has no head, and raise ObjectDamaged if it has no usable one.
+    """
+    problems: list[str] = []
+    for stamp in head_stamps(listing):
+        try:
+            head = await get_head(store, name, stamp)
+        except ObjectDamaged as error:
+            problems.append(str(error))
+            continue
+        if head.missing(listing) is not None:  # A listing may lack what was written while it was made.
+            listing = await list_copy(store, name)
+        if (piece := head.missing(listing)) is None:
+            for problem in dict.fromkeys(problems):
+                notice(f"{problem}. An older copy of {name} is used, which ends before offset {head.end_offset}")
+            return head
+        problems.append(f"{_described(name, piece)} is missing or incomplete")
+    if problems:
+        raise ObjectDamaged(f"{problems[0]}, and no older copy of {name} is whole")
+    return None
+
+
+def _described(name: RemoteName, piece: Piece) -> str:
+    return f"{copy_key(name, piece.stamp)}{LOG}, which has the offsets {piece.start_offset} to {piece.end_offset - 1},"
+
+
+async def read_progress(store: ObjectStore, *, notice: Callable[[str], None]) -> dict[tuple[TopicId, int], Position]:
+    """Return the last that brokers have said about each partition, by topic id and index."""
+    return positions_of(await read_reports(store, notice=notice))
+
+
+async def read_reports(store: ObjectStore, *, notice: Callable[[str], None]) -> list[Progress]:
+    """Return the reports of all brokers. `notice` gets a line for each damaged one."""
+    found: dict[str, Progress | None] = {}
+    for _ in range(ATTEMPTS_MAX):
+        try:
+            for key in sorted([stored.key async for stored in store.list(PROGRESS)]):
+                if key not in found and progress.parse_key(key) is not None:
+                    found[key] = await _read_progress(store, key, notice)
+        except ObjectMissing:
+            continue
+        return [each for each in found.values() if each is not None]
+    raise StoreError(f"the archive lists objects below {PROGRESS} that it does not have")
+
+
+async def _read_progress(store: ObjectStore, key: str, notice: Callable[[str], None]) -> Progress | None:
+    try:
+        return unpack(key, await get_limited(store, key, LIST_BYTES_MAX), Progress, version=progress.VERSION)
+    except ObjectDamaged as error:
+        notice(f"{error}. Records that were deleted lately may come back")
+        return None

@@ -1,0 +1,193 @@
+"""The log cleaner compacts the logs whose cleanup.policy has `compact`, one at a time, the dirtiest first.
+
+Each replica compacts its own log, so replicas have equal records, but not equal bytes. `cleaner-offset-checkpoint` says
+how far each log is clean. Source: https://kafka.apache.org/documentation/#compaction, KIP-354 (maximum lag).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+from typing import Final
+
+from raftlog.background import lasting
+from raftlog.config.node import Settings
+from raftlog.environment import Environment
+from raftlog.errors import KafkaStorageError, RecordsDamaged, StorageError
+from raftlog.ids import Offset, TopicPartition
+from raftlog.storage.compaction.compaction_round import Abandoned, LogCleaning, LogToClean, assess
+from raftlog.storage.log.log import Log
+from raftlog.storage.manager import LogManager
+
+LOGS_PER_SLICE: Final = 32  # Checked between two turns of the event loop.
+BACKOFF_MS_MIN: Final = 10  # Also where log.cleaner.backoff.ms is 0: the cleaner must not spin.
+
+logger = logging.getLogger("raftlog.storage.cleaner")  # Operators set its level by this name.
+
+
+class LogCleaner:
+    """Compacts `logs`. `stable_offset` returns the offset below which a log may be compacted, or None.
+
+    `is_everywhere` returns whether all replicas have the records below that offset. Only then are tombstones and markers removed:
+    a replica that missed them would keep a deleted key or an open transaction for ever.
+    """
+
+    def __init__(
+        self,
+        environment: Environment,
+        settings: Settings,
+        logs: LogManager,
+        *,
+        stable_offset: Callable[[TopicPartition], Offset | None],
+        is_everywhere: Callable[[TopicPartition], bool],
+    ) -> None:
+        self._environment = environment
+        self._settings = settings
+        self._logs = logs
+        self._stable_offset = stable_offset
+        self._is_everywhere = is_everywhere
+        self._postponed: set[Log] = set()  # These get a round as soon as they may be purged, even without new records.
+        self.current: Log | None = None  # It is being compacted now.
+        self._uncleanable: set[Log] = set()
+        self._task: asyncio.Task[None] | None = None
+        self._spent_s = 0.0  # From this loop time on, the traffic so far is within the allowed rate.
+
+    @property
+    def uncleanable_count(self) -> int:
+        """The number of logs that are not compacted any more, because of an unexpected error."""
+        return len(self._uncleanable)
+
+    def uncleanable_names(self) -> list[TopicPartition]:
+        return sorted(log.topic_partition for log in self._uncleanable)
+
+    def start(self) -> None:
+        if self._settings.log_cleaner_enable:
+            self._task = asyncio.get_running_loop().create_task(lasting(self._run, "the log cleaner"))
+
+    def reconfigure(self, settings: Settings) -> None:
+        """Apply new settings from the next pause, round or chunk on."""
+        self._settings = settings
+
+    def abandon(self) -> None:
+        if self._task is not None:
+            self._task.cancel()
+
+    async def close(self) -> None:
+        """Stop. The next start completes or undoes a replacement that was begun."""
+        if self._task is not None:
+            self._task.cancel()
+            await asyncio.wait([self._task])
+
+    async def _run(self) -> None:
+        while True:
+            if not await self.clean_dirtiest():
+                await self._environment.clock.sleep_ms(max(self._settings.log_cleaner_backoff_ms, BACKOFF_MS_MIN))
+
+    async def clean_dirtiest(self) -> bool:
+        """Compact the log that needs it most. Return False if none does, or if a disk failed."""
+        found = await self._find_dirtiest()
+        if found is None:
+            return False
+        name, log, dirt = found
+        self.current = log
+        try:
+            await self._clean(name, log, dirt)
+        except RecordsDamaged:
+            return False  # The repair comes first.
+        except Abandoned:
+            logger.debug("%s: the log was truncated while it was compacted", log.directory)
+            return False
+        except (StorageError, KafkaStorageError) as error:
+            self._logs.log_failed(log, error)
+            return False
+        except Exception as error:
+            self._give_up(log, f"{type(error).__name__}: {error}")
+            logger.debug("compaction failed", exc_info=error)
+        finally:
+            self.current = None
+        return True
+
+    def _give_up(self, log: Log, problem: str) -> None:
+        self._uncleanable.add(log)
+        logger.error("%s is not compacted any more until the next start: %s", log.directory, problem)
+
+    async def _find_dirtiest(self) -> tuple[TopicPartition, Log, LogToClean] | None:
+        present = set(self._logs.logs.values())
+        self._uncleanable &= present
+        self._postponed &= present
+        best: tuple[TopicPartition, Log, LogToClean] | None = None
+        for count, (name, log) in enumerate(list(self._logs.logs.items())):
+            if count % LOGS_PER_SLICE == 0:
+                await asyncio.sleep(0)
+            if not log.config.compacts or log.is_copied or log.damage or log in self._uncleanable or self._logs.get(name) is not log:
+                continue
+            try:
+                dirt = await self._assess(name, log)
+            except (StorageError, KafkaStorageError) as error:
+                self._logs.log_failed(log, error)
+                continue
+            if dirt is not None and (best is None or dirt.ratio > best[2].ratio):
+                best = name, log, dirt
+        return best
+
+    async def _assess(self, name: TopicPartition, log: Log) -> LogToClean | None:
+        """Return what a round would do for this log, or None if that is too little."""
+        stable_offset = self._stable_offset(name)
+        if stable_offset is None:
+            return None
+        if log.compaction_limit is not None:
+            stable_offset = min(stable_offset, log.compaction_limit)
+        dirt = await assess(
+            log,
+            cleaned_offset=self._logs.cleaned_offsets.get(name, log.log_start_offset),
+            stable_offset=stable_offset,
+            now_ms=self._environment.clock.trusted_wall_ms(),
+            may_purge=self._is_everywhere(name) and not log.keeps_tombstones,
+        )
+        is_due = dirt.dirty_bytes > 0 and (dirt.is_overdue or dirt.ratio > log.config.min_cleanable_dirty_ratio)
+        return dirt if is_due or (dirt.may_purge and log in self._postponed) else None
+
+    async def _clean(self, name: TopicPartition, log: Log, dirt: LogToClean) -> None:
+        started_ms = self._environment.clock.monotonic_ms()
+        cleaning = LogCleaning(
+            log,
+            dirt,
+            files=self._environment.files,
+            clock=self._environment.clock,
+            throttle=self,
+            map_bytes_max=self._settings.log_cleaner_dedupe_buffer_size,
+        )
+        await self._checkpoint_committed(name)
+        clean_offset = await cleaning.run()
+        if cleaning.has_postponed:
+            self._postponed.add(log)
+        else:
+            self._postponed.discard(log)
+        await self._logs.checkpoint_cleaned(name, clean_offset)
+        logger.info(
+            "%s: compacted offsets %d to %d, %d bytes became %d, in %d ms",
+            log.directory,
+            dirt.first_dirty_offset,
+            clean_offset,
+            cleaning.bytes_before,
+            cleaning.bytes_after,
+            self._environment.clock.monotonic_ms() - started_ms,
+        )
+
+    async def _checkpoint_committed(self, name: TopicPartition) -> None:
+        """Bring a high watermark to disk that covers all records which the round may use.
+
+        Otherwise a start after a crash could hide the last record of a key, whose earlier records
+        are gone. A consumer that reads up to the high watermark would miss the key.
+        """
+        stable_offset = self._stable_offset(name) or 0
+        high_watermark = max(stable_offset, self._logs.high_watermarks.get(name, 0))
+        await self._logs.checkpoint_high_watermarks({name: high_watermark})
+
+    async def spend(self, size_bytes: int) -> None:
+        """Wait until the disk traffic is within log.cleaner.io.max.bytes.per.second."""
+        now_s = asyncio.get_running_loop().time()
+        self._spent_s = max(self._spent_s, now_s) + size_bytes / self._settings.log_cleaner_io_max_bytes_per_second
+        if self._spent_s > now_s:
+            await asyncio.sleep(self._spent_s - now_s)

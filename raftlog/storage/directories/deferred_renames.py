@@ -1,0 +1,86 @@
+"""Renames the directories of logs that are no longer in use. One that is held keeps its name until it is free: see locked_files.py."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import NamedTuple
+
+from raftlog.environment import Files
+from raftlog.errors import StorageError
+from raftlog.ids import TopicPartition
+from raftlog.storage.disk import locked_files
+from raftlog.storage.disk.handles import OpenFiles
+from raftlog.storage.log.log import Log
+
+
+class _Departure(NamedTuple):
+    source: str
+    task: asyncio.Task[None]
+
+
+class Departures:
+    """The logs of one log directory that still have their old names. After a crash, they are found as if they had not been removed yet."""
+
+    def __init__(
+        self, files: Files, handles: OpenFiles, *, after_wait: Callable[[Log, str], Awaitable[None]], on_error: Callable[[StorageError], object]
+    ) -> None:
+        """`after_wait` gets a log that was held and has its new path now, and its old path. The old name is in the way until it returns."""
+        self.on_gone: Callable[[], object] = lambda: None  # Called when a name that was in the way is free.
+        self._files = files
+        self._handles = handles
+        self._after_wait = after_wait
+        self._on_error = on_error
+        self._waiting: dict[str, _Departure] = {}  # By the new path.
+
+    @property
+    def paths(self) -> list[str]:
+        return [departure.source for departure in self._waiting.values()]
+
+    def is_in_the_way(self, name: TopicPartition) -> bool:
+        """True if a new log with this name would get the files of an old one. The disk may ignore case."""
+        return any(path.lower().endswith(f"/{name}".lower()) for path in self.paths)
+
+    def is_expected(self, path: str) -> bool:
+        """True if a log will get this path."""
+        return path in self._waiting
+
+    def try_rename(self, log: Log, path: str) -> bool:
+        """Give a log's directory another path. Return False if it is held. Raises StorageError."""
+        if not self._files.try_rename(log.directory, path):
+            self._handles.close_in(log.directory)
+            if not self._files.try_rename(log.directory, path):
+                return False
+        log.moved(path)
+        return True
+
+    def rename(self, log: Log, path: str) -> None:
+        """Give a log's directory another path, now or as soon as it is free. Raises StorageError."""
+        if not self.try_rename(log, path):
+            self._waiting[path] = _Departure(log.directory, asyncio.get_running_loop().create_task(self._rename_later(log, path)))
+
+    async def _rename_later(self, log: Log, path: str) -> None:
+        source = log.directory
+        try:
+            await locked_files.insist(lambda: self.try_rename(log, path), source)
+            await self._after_wait(log, source)
+        except StorageError as error:
+            self._on_error(error)
+        else:
+            del self._waiting[path]
+            self.on_gone()
+
+    async def wait_for(self, path: str) -> None:
+        """Return when no log is waiting for this path any more."""
+        if path in self._waiting:
+            await asyncio.wait([self._waiting[path].task])
+
+    async def wait_for_all(self, *, timeout_s: float) -> None:
+        if self._waiting:
+            await asyncio.wait([departure.task for departure in self._waiting.values()], timeout=timeout_s)
+
+    def abandon(self) -> None:
+        """Leave the logs under their old names."""
+        for departure in self._waiting.values():
+            departure.task.cancel()
+        self._waiting.clear()

@@ -1,0 +1,733 @@
+"""One directory of `log.dirs`: its lock, its identity and its logs. Their checkpoints are in directory_checkpoints.py."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import heapq
+import logging
+import uuid
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
+from itertools import count, takewhile
+from typing import Any, Final
+
+from raftlog.background import BackgroundTasks, lasting
+from raftlog.config.node import Settings
+from raftlog.config.topic import TopicConfig
+from raftlog.environment import Environment, FileSystem
+from raftlog.errors import FilesHeld, KafkaStorageError, StorageError, WrongDirectory
+from raftlog.ids import NO_BROKER_EPOCH, NO_UUID, BrokerEpoch, NodeId, Offset, TopicId, TopicPartition
+from raftlog.slices import in_slices
+from raftlog.storage.directories.closing import close_together
+from raftlog.storage.directories.deferred_renames import Departures
+from raftlog.storage.directories.directory_checkpoints import DirectoryCheckpoints
+from raftlog.storage.directories.directory_names import DELETED_SUFFIX, FUTURE_SUFFIX, STRAY_SUFFIX, find_partitions, is_deleted, unused_name
+from raftlog.storage.directories.new_logs import NewLogs
+from raftlog.storage.directories.removed_logs import RemovedLogs
+from raftlog.storage.directories.segment_counts import has_unexplained_start, lacks_segments, mark_by_stray_indexes
+from raftlog.storage.disk.file_systems import worth_syncing
+from raftlog.storage.disk.handles import OpenFiles, PartitionDirectory
+from raftlog.storage.log.loading import sync_recovered
+from raftlog.storage.log.log import Log
+from raftlog.storage.log.log_identity import LogIdentity, identify
+from raftlog.storage.segments.segment import Segment
+from raftlog.storage.segments.stray_indexes import remove_stray_indexes
+from raftlog.storage.side_files import checkpoints, inventory
+from raftlog.storage.side_files.checkpoints import MetaProperties
+
+logger = logging.getLogger("raftlog.storage.directory")  # Operators set its level by this name.
+
+FLUSH_CHECK_INTERVAL_MS: Final = 1000  # For `flush.ms`; shorter if a topic's is shorter.
+FLUSH_CHECK_INTERVAL_MS_MIN: Final = 10
+PRODUCER_CHECK_INTERVAL_MS: Final = 60_000
+LOGS_PER_SLICE: Final = 500  # Looked at in one turn of the event loop. They take 1 ms.
+DEPARTURES_WAIT_S: Final = 3.0  # At a stop.
+
+
+class LogDirectory(DirectoryCheckpoints):
+    """The logs in one directory. Background tasks flush them, write checkpoints and remove deleted files.
+
+    After an error, call `fail`: the directory is offline then, and nothing is written to it any more.
+    """
+
+    def __init__(
+        self, path: str, environment: Environment, settings: Settings, *, handles: OpenFiles, on_failure: Callable[[LogDirectory], object]
+    ) -> None:
+        """`on_failure` is called once, while `logs` still has the logs that go offline."""
+        super().__init__(path, environment.files)
+        self.id = NO_UUID  # The directory id in meta.properties. `open` sets it.
+        self.meta_properties = ""  # What that file must say. `open` sets it.
+        self.futures: dict[TopicPartition, Log | str] = {}  # Logs that are being moved here. Until it is opened, the path of one.
+        self._left: dict[TopicPartition, Log] = {}  # Logs that have moved away. Their files go when the new ones are on disk.
+        self.closed_in: BrokerEpoch = NO_BROKER_EPOCH  # The epoch of the broker that closed it cleanly before this start.
+        self.shortened: list[TopicPartition] = []  # Logs that ended below their recovery points at the start.
+        self.exchanged: list[TopicPartition] = []  # Logs whose recovery points were another topic's. Either may be the old one.
+        # The logs in `exchanged` that were not doubtful before this start.
+        self.trusted_before: set[TopicPartition] = set()
+        self.was_closed_cleanly = False
+        self.former_ends: dict[TopicPartition, Offset] = {}  # Where the shortened logs ended at least, if they were trusted then.
+        self.on_damage: Callable[[TopicPartition], object] = lambda _name: None  # A log needs a repair.
+        self.ignores_case = False
+        self.before_drop: Callable[[LogDirectory, Log], object] = lambda _directory, _future: None  # It may set the future log aside.
+        self.departures = Departures(environment.files, handles, after_wait=self._departed_late, on_error=self.fail)
+        self._on_failure = on_failure
+        self._environment = environment
+        self._settings = settings
+        self._handles = handles
+        self._to_flush: set[TopicPartition] = set()
+        self._to_remove: list[tuple[int, int, Segment]] = []  # A heap: when its files go, a number, the segment.
+        self._removal_numbers = count()
+        self._new_logs = NewLogs(path, environment.files, self.logs)
+        self._work = asyncio.Event()
+        self._background = BackgroundTasks()
+        self._unlock: Callable[[], None] | None = None
+        self._file_system: FileSystem | None = None  # Open while the directory is locked.
+
+    @property
+    def is_cordoned(self) -> bool:
+        """True if new logs should go elsewhere."""
+        return self._settings.is_cordoned(self.path)
+
+    def reconfigure(self, settings: Settings) -> None:
+        self._settings = settings
+
+    # --- opening ------------------------------------------------------------------------------------------------------
+
+    def check(self, cluster_id: str, node_id: NodeId) -> None:
+        """Read the directory's id. Changes nothing. Raises WrongDirectory if it is not this node's, StorageError if it can't be read."""
+        path = self._path(checkpoints.META_PROPERTIES)
+        if not self._files.exists(path):
+            return
+        found = checkpoints.read(self._files, path, MetaProperties.parse)
+        if found.cluster_id != cluster_id:
+            raise WrongDirectory(f"wrong cluster id: {path} says {found.cluster_id}, this node belongs to {cluster_id}")
+        if found.node_id != node_id:
+            raise WrongDirectory(f"wrong node id: {path} says {found.node_id}, this node is {node_id}")
+        self.id = found.directory_id
+        self.inventory = inventory.read(self._files, self.path)
+
+    def lock(self) -> None:
+        """Create the directory if necessary, and lock it. Raises WrongDirectory if another node uses it, StorageError."""
+        self._files.make_directory(self.path)
+        self._unlock = self._files.lock(self._path(checkpoints.LOCK))
+        self._file_system = self._files.file_system(self.path)
+
+    async def open(self, cluster_id: str, node_id: NodeId) -> None:
+        """Open every log. `check` and `lock` come first. Raises StorageError, one line."""
+        try:
+            if self.id == NO_UUID:
+                self.id = self._random_id()
+                self._files.replace(self._path(checkpoints.META_PROPERTIES), MetaProperties(cluster_id, node_id, self.id).format())
+            self.meta_properties = MetaProperties(cluster_id, node_id, self.id).format().decode()
+            self.ignores_case = self._files.exists(self._path(checkpoints.META_PROPERTIES.upper()))
+            await self._open_logs()
+        except BaseException:
+            self.abandon()
+            raise
+        for work, what in (
+            (self._maintain, "writing checkpoints"),
+            (self._flush_regularly, "flushing"),
+            (self._mark_regularly, "writing flush marks"),
+            (self._expire_producers, "forgetting producers"),
+        ):
+            self._background.spawn(lasting(work, f"{what} in {self.path}"))
+
+    def _random_id(self) -> uuid.UUID:
+        return uuid.UUID(int=self._environment.random.getrandbits(128), version=4)
+
+    async def _open_logs(self) -> None:
+        clean = self.was_closed_cleanly = self._take_clean_mark()
+        recovery_points = await self._read_checkpoint(checkpoints.RECOVERY_POINTS)
+        rebuilt_count = len(self._checkpoints.rebuilt)
+        log_starts = await self._read_checkpoint(checkpoints.LOG_STARTS)
+        has_starts = self._files.exists(self._path(checkpoints.LOG_STARTS))
+        are_starts_intact = has_starts and len(self._checkpoints.rebuilt) == rebuilt_count
+        self.high_watermarks.update(await self._read_checkpoint(checkpoints.HIGH_WATERMARKS))
+        self.cleaned_offsets.update(await self._read_checkpoint(checkpoints.CLEANED_OFFSETS))
+        counts = await self._read_checkpoint(checkpoints.SEGMENT_COUNTS)
+        if clean and (self.inventory is None or self.closed_in not in (self.inventory.broker_epoch, NO_BROKER_EPOCH)):
+            counts = {}  # Kafka or an earlier release has run since. A process that never registered has removed nothing.
+        if not recovery_points:
+            counts = {}  # They are the numbers of segments below the recovery points.
+        self._recovery_points = recovery_points
+        names = self._files.list(self.path)
+        found, futures = find_partitions(self._files, self.path, names)
+        self.futures.update(futures)
+        # After a crash, the checkpoints may be older than the removal of a log.
+        tags = self._checkpoints.read_tags.get(checkpoints.RECOVERY_POINTS, {})
+        removed = RemovedLogs(self._files, self.path, () if clean else names, tags=tags)
+        is_taken_over = bool(found) and self._has_foreign_recovery_points()
+        if found and not clean:
+            logger.info("%s was not closed cleanly: checking %d partitions above their recovery points", self.path, len(found))
+        config = TopicConfig.resolve(self._settings, {})  # Until the metadata tells the topics' own.
+        whole = None if clean else worth_syncing(self._file_system, logs=len(found))
+        stored = {
+            checkpoints.RECOVERY_POINTS: recovery_points,
+            checkpoints.LOG_STARTS: log_starts,
+            checkpoints.HIGH_WATERMARKS: self.high_watermarks,
+            checkpoints.CLEANED_OFFSETS: self.cleaned_offsets,
+            checkpoints.SEGMENT_COUNTS: counts,
+        }
+
+        async def open_one(name: TopicPartition) -> None:
+            had_start = name in log_starts
+            identity = self._identify(name, stored, was_replaced=name in removed)
+            files = None if clean else self._files.list(self._path(str(name)))
+            directory = self._directory_of(name)
+            log = await Log.open(
+                directory,
+                topic_partition=name,
+                config=config,
+                clock=self._environment.clock,
+                recovery_point=recovery_points.get(name, 0),
+                log_start_offset=log_starts.get(name, 0),
+                clean_shutdown=clean,
+                high_watermark=self.high_watermarks.get(name),
+                cleaned_offset=self.cleaned_offsets.get(name, 0),
+                is_taken_over=is_taken_over,
+                is_synced_later=whole is not None and whole.holds(directory.path),
+                is_start_unknown=not log_starts or (had_start and name not in log_starts),
+                identity=identity,
+            )
+            self._add(log)
+            point, cleaned = recovery_points.get(name, 0), self.cleaned_offsets.get(name, 0)
+            if is_taken_over and not clean:
+                log.damage.doubt_gaps_above(max(point, cleaned))
+            if name in counts and lacks_segments(log, counts[name], recovery_point=point, names=files, cleaned_offset=cleaned):
+                self.holed[name] = counts[name]
+            elif not clean and (mark := mark_by_stray_indexes(log)) is not None:
+                self.holed[name] = mark
+            if files is not None and are_starts_intact and had_start == (name in log_starts):
+                log.damage.is_start_unexplained = has_unexplained_start(log, files)
+            await asyncio.sleep(0)  # Other tasks run between two logs.
+
+        await self._for_each(open_one, found)
+        self._checkpoints.read_tags.clear()
+        if whole is not None:
+            await self._sync_recovered(whole)
+        if clean:
+            self._restore_topic_ids()
+        self._find_losses(recovery_points, removed=removed)
+        if self.doubted:  # Before the checkpoint forgets it.
+            await self.write_inventory((self.inventory or inventory.Inventory()).doubting(map(str, self.doubted)))
+        if is_taken_over:
+            await self._take_over()
+        for name in names:
+            if is_deleted(name):
+                self._background.spawn(self.remove_tree(self._path(name)))
+        await self._checkpoint_logs()  # A log may end below its recovery point now.
+        for log in self.logs.values():  # The checkpoint now has what these files proved.
+            if strays := log.damage.stray_indexes:
+                remove_stray_indexes(self._directory_of(log.topic_partition), strays)
+
+    def _has_foreign_recovery_points(self) -> bool:
+        """True if Apache Kafka or an earlier release has used the directory last."""
+        if not self._recovery_points:
+            return self.inventory is None  # Otherwise the file is damaged, or the logs are new.
+        return not any(self._checkpoints.read_tags[checkpoints.RECOVERY_POINTS].values())
+
+    async def _take_over(self) -> None:
+        """Make the next checkpoints ours. Raises StorageError.
+
+        After that, a start takes a gap above the recovery point for the work of a crash. So the
+        recovery points must pass all closed segments first. What this start has found is saved
+        before, because the next one does not look below them.
+        """
+        logs = self.logs.values()
+        behind = [log for log in logs if log.flusher.recovery_point < log.segments.bases[-1]]
+        try:
+            await self._for_each(Log.save_damage, logs)
+            await self._for_each(Log.flush, behind)
+        except KafkaStorageError as error:
+            raise StorageError(str(error)) from error
+        self._checkpoints.retag()
+
+    def _identify(self, name: TopicPartition, stored: Mapping[str, dict[TopicPartition, int]], *, was_replaced: bool) -> LogIdentity:
+        """Return a log's topic id, and remove what the checkpoints in `stored` say about another topic of its name.
+
+        That is no damage if the log `was_replaced` before a crash: a slow write may have put the
+        former log's offsets back.
+        """
+        tag = self._checkpoints.read_tags.get(checkpoints.RECOVERY_POINTS, {}).get(name, "")
+        identity = identify(self._directory_of(name), clean_shutdown=self.was_closed_cleanly, tag=tag)
+        for file in self._checkpoints.reject_others(name, identity.topic_id, is_damage=not was_replaced):
+            offset = stored[file].pop(name, 0)
+            if file == checkpoints.RECOVERY_POINTS:
+                stored[checkpoints.SEGMENT_COUNTS].pop(name, None)  # It counts the segments below that offset.
+                self.exchanged += [name] if offset else []
+        return identity
+
+    @property
+    def doubted(self) -> list[TopicPartition]:
+        """The logs that may lack records which this directory had before the start."""
+        return self.shortened + self.exchanged
+
+    async def _sync_recovered(self, file_system: FileSystem) -> None:
+        """One sync of the file system takes the place of two for each log."""
+        try:
+            await file_system.sync_later()
+        except StorageError as error:  # Perhaps only another program's write has failed.
+            logger.warning("%s; syncing %d partitions one by one", error, len(self.logs))
+            await self._for_each(lambda log: sync_recovered(log.segments.active, self._directory_of(log.topic_partition)), self.logs.values())
+
+    def _restore_topic_ids(self) -> None:
+        """Give the logs their ids back whose partition.metadata is missing or damaged."""
+        unknown = [log for log in self.logs.values() if log.topic_id == NO_UUID]
+        stored = self._checkpoints.read(checkpoints.TOPIC_IDS) if unknown else {}
+        for log in unknown:
+            if number := stored.get(log.topic_partition):
+                log.restore_topic_id(uuid.UUID(int=number))
+
+    def _find_losses(self, recovery_points: Mapping[TopicPartition, Offset], *, removed: RemovedLogs) -> None:
+        """Compare the logs with the checkpoint. A clean stop no longer vouches for a directory from which something was removed."""
+        self.vanished = {name: offset for name, offset in recovery_points.items() if name not in self.logs and name not in removed}
+        self.shortened = [name for name, log in self.logs.items() if log.log_end_offset < recovery_points.get(name, 0)]
+        doubtful = () if self.inventory is None else self.inventory.doubtful
+        self.trusted_before = {name for name in self.exchanged if str(name) not in doubtful}
+        self.former_ends = {name: recovery_points[name] for name in self.shortened if str(name) not in doubtful}
+        if not self.was_closed_cleanly:  # Readers may have seen records that were not flushed.
+            self.former_ends = {name: max(end, self.high_watermarks.get(name, 0)) for name, end in self.former_ends.items()}
+        lost_id = any(log.topic_id == NO_UUID and log.flusher.recovery_point > log.log_start_offset for log in self.logs.values())
+        if self.vanished or self.doubted or self.holed or lost_id:
+            self.closed_in = NO_BROKER_EPOCH
+
+    def _take_clean_mark(self) -> bool:
+        """Return whether the last shutdown was clean, and remove its mark, which has the epoch of the broker that wrote it."""
+        path = self._path(checkpoints.CLEAN_SHUTDOWN)
+        if not self._files.exists(path):
+            return False
+        with contextlib.suppress(StorageError):  # Without the epoch, the controller treats the stop as a crash.
+            self.closed_in = checkpoints.broker_epoch_in(self._files.read(path))
+        self._files.remove(path)
+        self._files.sync_directory(self.path)
+        last_epoch = NO_BROKER_EPOCH if self.inventory is None else self.inventory.broker_epoch
+        if NO_BROKER_EPOCH < self.closed_in < last_epoch:
+            # A hung write may have ended after the next start, or a backup has brought it back.
+            logger.warning("%s is ignored: a later process has used the directory", path)
+            self.closed_in = NO_BROKER_EPOCH
+            return False
+        return True
+
+    def _add(self, log: Log) -> None:
+        log.on_rolled = self._rolled
+        log.on_truncated = self._truncated
+        log.on_start_moved = self._cut
+        log.on_cut_announced = self._cut
+        log.on_damage = self._damaged
+        log.compacted_offset = self.cleaned_offsets.get(log.topic_partition, 0)
+        log.segments.on_deleted = self._deleted
+        log.flusher.write_checkpoints = self._checkpoint_cuts
+        self.logs[log.topic_partition] = log
+
+    # --- creating and deleting logs -----------------------------------------------------------------------------------
+
+    def create(self, name: TopicPartition, topic_id: TopicId, config: TopicConfig) -> Log:
+        """Return a new log, or the one that is there, reconfigured. Raises StorageError, FilesHeld."""
+        log = self.logs.get(name)
+        if log is None:
+            if not self._files.exists(self.path):
+                raise StorageError(f"{self.path} is gone")  # Else it would be created again, perhaps on another disk.
+            self.remove_left(name)
+            self.require_vacant(name)
+            self.vanished.pop(name, None)
+            # The checkpoints of a deleted log must not be taken for those of a new one with the same name after a crash.
+            self._checkpoints.forget(name, known=self.logs.keys() | self.vanished if self.vanished else self.logs)
+            log = Log.create(
+                self._directory_of(name),
+                topic_partition=name,
+                topic_id=topic_id,
+                config=config,
+                clock=self._environment.clock,
+            )
+            self._add(log)
+        else:
+            log.reconfigure(config)
+            if log.topic_id == topic_id:
+                return log
+            log.set_topic_id(topic_id)
+        self._new_logs.add(name)
+        self._work.set()
+        return log
+
+    def require_vacant(self, name: TopicPartition) -> None:
+        """Raise FilesHeld if a former log still has this name."""
+        if self.departures.is_in_the_way(name):
+            raise FilesHeld(f"the former log {self._path(str(name))} is still open in another program")
+
+    def rival_of(self, name: TopicPartition) -> TopicPartition | None:
+        """Return another log that has the directory which this one would get, because the disk ignores case."""
+        if not self.ignores_case:
+            return None
+        alike = (other for other in (*self.logs, *self._left) if other.partition == name.partition and other.topic != name.topic)
+        return next((other for other in alike if other.topic.lower() == name.topic.lower()), None) if self._may_exist(name) else None
+
+    def _may_exist(self, name: TopicPartition) -> bool:
+        try:
+            return self._files.exists(self._path(str(name)))
+        except StorageError:
+            return True
+
+    def delete(self, name: TopicPartition) -> None:
+        """See `LogManager.delete`."""
+        self._background.spawn(self.remove_tree(self._take_out(name, DELETED_SUFFIX)))
+
+    def set_aside(self, name: TopicPartition) -> None:
+        """See `LogManager.set_aside`."""
+        renamed = self._take_out(name, STRAY_SUFFIX)
+        logger.warning("%s is not assigned to this broker: its log is kept as %s", name, renamed)
+
+    def keep_as(self, log: Log, path: str) -> None:
+        """Take a log or a future log out of use, and give its directory this path. See set_aside_logs.py. Raises StorageError."""
+        if self.futures.get(log.topic_partition) is log:
+            del self.futures[log.topic_partition]
+            log.abandon()
+        else:
+            self._forget(log.topic_partition)
+        self._depart(log, path)
+
+    def _depart(self, log: Log, path: str) -> None:
+        """Rename the directory of a log that is out of use, now or when it is free. Raises StorageError."""
+        source = log.directory
+        self.departures.rename(log, path)
+        if not self.departures.is_expected(path):
+            self._thaw(log, source)
+        self._work.set()
+
+    async def _departed_late(self, log: Log, source: str) -> None:
+        await self.sync_names()
+        self._thaw(log, source)
+        await self._checkpoint_logs()
+
+    def _thaw(self, log: Log, source: str) -> None:
+        """Let the checkpoints drop a log that was renamed. They know nothing of a future log."""
+        if source == self._path(str(log.topic_partition)):
+            self._checkpoints.frozen.pop(log.topic_partition, None)
+
+    def _take_out(self, name: TopicPartition, ending: str) -> str:
+        """Forget a log, rename its directory and return the new path. Raises KafkaStorageError."""
+        return self._rename(self._forget(name), ending)
+
+    def _forget(self, name: TopicPartition) -> Log:
+        """Take a log out of use. It keeps its checkpoints until it is renamed, because a start would open it."""
+        log = self.logs.pop(name)
+        self._checkpoints.freeze(name)
+        self.high_watermarks.pop(name, None)
+        self.cleaned_offsets.pop(name, None)
+        self.holed.pop(name, None)
+        self._to_flush.discard(name)
+        log.abandon()
+        return log
+
+    def _rename(self, log: Log, ending: str) -> str:
+        renamed = self._path_with(log.topic_partition, ending)
+        try:
+            self._depart(log, renamed)
+        except StorageError as error:
+            raise KafkaStorageError(str(error)) from error
+        return renamed
+
+    def _path_with(self, name: TopicPartition, ending: str) -> str:
+        """Return a new path for a log that is not in use, with Kafka's ending for its state."""
+        return self._path(unused_name(name, self._random_id(), ending))
+
+    # --- moving logs here ---------------------------------------------------------------------------------------------
+
+    async def find_future(self, name: TopicPartition, config: TopicConfig) -> Log | None:
+        """Return the future log, if there is one. Raises StorageError."""
+        found, clock = self.futures.get(name), self._environment.clock
+        if isinstance(found, str):
+            directory = PartitionDirectory(self._handles, found)
+            found = await Log.open(directory, topic_partition=name, config=config, clock=clock)
+            self.futures[name] = found
+            remove_stray_indexes(directory, found.damage.stray_indexes)
+        return found
+
+    async def open_future(self, name: TopicPartition, topic_id: TopicId, config: TopicConfig) -> Log:
+        """Return the log that takes copies of a log's records until `promote`, a new one if there is none. Raises StorageError."""
+        found, clock = await self.find_future(name, config), self._environment.clock
+        if found is not None and found.topic_id == topic_id:
+            return found
+        self.drop_future(name)  # It is of a deleted topic, or a crash has left no topic id.
+        directory = PartitionDirectory(self._handles, self._path_with(name, FUTURE_SUFFIX))
+        log = self.futures[name] = Log.create(directory, topic_partition=name, topic_id=topic_id, config=config, clock=clock)
+        return log
+
+    def complete_move(self, name: TopicPartition, source: LogDirectory) -> None:
+        """Put a complete future log in the place of that in `source`. Then call `remove_left`. Raises StorageError, FilesHeld."""
+        log = self.futures[name]
+        assert isinstance(log, Log) and name not in self.logs
+        self.require_vacant(name)
+        self.vanished.pop(name, None)
+        self._checkpoints.forget(name, known=self.logs)
+        if not self.departures.try_rename(log, self._path(str(name))):
+            raise FilesHeld(f"a file in {log.directory} is open in another program")
+        del self.futures[name]
+        if name in source.high_watermarks:
+            self.high_watermarks[name] = source.high_watermarks[name]
+        source._left[name] = source._forget(name)
+        self._add(log)
+        self._work.set()
+
+    async def sync_names(self) -> None:
+        """Bring the names of all logs to disk. Raises StorageError."""
+        await self._files.sync_directory_later(self.path)
+
+    def remove_left(self, name: TopicPartition) -> None:
+        """Remove the files of a log that has moved away, once the new name is on disk. Raises KafkaStorageError."""
+        log = self._left.pop(name, None)
+        if log is not None:
+            self._background.spawn(self.remove_tree(self._rename(log, DELETED_SUFFIX)))
+
+    def drop_future(self, name: TopicPartition) -> None:
+        """Forget a log that was to be moved here, and remove its files in the background."""
+        if isinstance(opened := self.futures.get(name), Log):
+            self.before_drop(self, opened)
+        future = self.futures.pop(name, None)
+        if isinstance(future, Log):
+            future.abandon()
+        if future is not None:
+            self._background.spawn(self.remove_tree(future.directory if isinstance(future, Log) else future))
+
+    async def record_removal(self, path: str) -> bool:
+        """Let the checkpoint drop the log that was renamed to `path`. See removed_logs.py.
+
+        Return False if the directory is offline. Then `path` must stay as it is.
+        """
+        await self.departures.wait_for(path)
+        try:
+            await self.checkpoint_recovery_points()
+            await self.sync_names()
+        except StorageError as error:  # Other logs rely on these, too.
+            self.fail(error)
+        return self.failure is None
+
+    async def remove_tree(self, path: str) -> None:
+        """Remove a deleted log file by file, off the event loop: some disks take milliseconds even for a small one."""
+        if not await self.record_removal(path):
+            return
+        try:
+            for name in self._files.list(path):
+                await self._files.remove_later(f"{path}/{name}")
+            self._files.remove_tree(path)
+        except StorageError as error:
+            logger.warning("a deleted partition stays on disk until the next start: %s", error)
+
+    # --- background work ----------------------------------------------------------------------------------------------
+
+    def _rolled(self, name: TopicPartition) -> None:
+        self._to_flush.add(name)
+        self._work.set()
+
+    def _truncated(self, name: TopicPartition) -> None:
+        for offsets in (self.high_watermarks, self.cleaned_offsets):
+            if name in offsets:
+                offsets[name] = min(offsets[name], self.logs[name].log_end_offset)
+        self._cut()
+
+    def _damaged(self, name: TopicPartition) -> None:
+        self.on_damage(name)
+
+    def _cut(self) -> None:
+        self._cuts += 1
+        self._work.set()
+
+    def _deleted(self, segment: Segment, delay_ms: int) -> None:
+        due_ms = self._environment.clock.expiry_ms() + delay_ms
+        heapq.heappush(self._to_remove, (due_ms, next(self._removal_numbers), segment))
+        self._work.set()
+
+    async def _maintain(self) -> None:
+        """Flush rolled segments and write the checkpoints, when there is something to do and at regular intervals."""
+        interval_s = max(1, self._settings.log_flush_offset_checkpoint_interval_ms) / 1000
+        while self.failure is None:
+            try:
+                async with asyncio.timeout(interval_s):  # Not wait_for: until 3.12 that one can swallow a cancellation.
+                    await self._work.wait()
+            except TimeoutError:
+                pass
+            self._work.clear()
+            while self._to_flush:
+                await self._flush(self.logs.get(self._to_flush.pop()))
+            try:
+                await self._checkpoint_logs()
+                await self._new_logs.sync(self._file_system)
+                if len(self._new_logs):
+                    self._work.set()
+            except StorageError as error:
+                self.fail(error)
+
+    async def flush(self, names: Iterable[TopicPartition], *, within_ms: int) -> None:
+        """See `LogManager.flush`."""
+        clock = self._environment.clock
+        deadline_ms = clock.monotonic_ms() + within_ms
+        in_time = takewhile(lambda _: clock.monotonic_ms() <= deadline_ms, sorted(names))
+        logs = map(self.logs.get, in_time)
+        await self._for_each(lambda log: self._flush(log, Log.flush_completely), logs)
+
+    async def _flush(self, log: Log | None, how: Callable[[Log], Awaitable[None]] = lambda log: log.flush()) -> None:
+        if log is None:
+            return
+        try:
+            await how(log)
+        except KafkaStorageError as error:
+            if log is self.logs.get(log.topic_partition):  # Else it was deleted meanwhile.
+                self.fail(error)
+
+    async def _flush_regularly(self) -> None:
+        """Flush records that have waited for their topic's `flush.ms`, and remove the files of deleted segments."""
+        pause_ms = FLUSH_CHECK_INTERVAL_MS
+        while self.failure is None:
+            await self._environment.clock.sleep_ms(pause_ms)
+            await self._remove_due()
+            pause_ms = FLUSH_CHECK_INTERVAL_MS
+            for number, log in enumerate(list(self.logs.values())):
+                if number % LOGS_PER_SLICE == 0:
+                    await asyncio.sleep(0)
+                pause_ms = min(pause_ms, max(log.config.flush_ms, FLUSH_CHECK_INTERVAL_MS_MIN))
+                if log.is_flush_due(self._environment.clock.monotonic_ms()):
+                    await self._flush(log)
+
+    async def _mark_regularly(self) -> None:
+        """Flush the logs that have grown much, so that a start after a crash has little to check."""
+        while self.failure is None:
+            await self._environment.clock.sleep_ms(max(self._settings.log_flush_offset_checkpoint_interval_ms, FLUSH_CHECK_INTERVAL_MS))
+            for number, log in enumerate(list(self.logs.values()), 1):
+                if number % LOGS_PER_SLICE == 0:
+                    await asyncio.sleep(0)
+                if log.is_mark_due:
+                    await self._flush(log, Log.flush_and_mark)
+                    self._work.set()  # The mark counts when the checkpoint has the new recovery point.
+
+    async def _remove_due(self) -> None:
+        """Remove the files of segments whose `file.delete.delay.ms` is over. At a stop the rest is left to the next start."""
+        postponed = []
+        while self._to_remove and self._to_remove[0][0] <= self._environment.clock.expiry_ms():
+            due = []
+            while self._to_remove and self._to_remove[0][0] <= self._environment.clock.expiry_ms():
+                due.append(heapq.heappop(self._to_remove))
+            try:
+                await self.checkpoint_recovery_points()  # Otherwise the segments would look as if they had vanished, after a crash.
+                await self.checkpoint_log_starts()
+            except StorageError as error:
+                self.fail(error)
+                return
+            postponed += [entry for entry in due if not await self._try_remove(entry[2])]
+        for entry in postponed:
+            heapq.heappush(self._to_remove, entry)
+
+    async def _try_remove(self, segment: Segment) -> bool:
+        """Return False if a file is held, or if frozen checkpoints may still count the segment."""
+        try:
+            if any(segment.path().startswith(self._path(f"{name}/")) for name in self._checkpoints.frozen) or not segment.is_free():
+                return False
+            await segment.remove_later()
+        except StorageError as error:
+            logger.warning("the files of a deleted segment stay on disk until the next start: %s", error)
+        return True
+
+    async def _expire_producers(self) -> None:
+        """Forget producers that have not appended for `producer.id.expiration.ms`."""
+        while True:
+            await self._environment.clock.sleep_ms(PRODUCER_CHECK_INTERVAL_MS)
+            for log in list(self.logs.values()):
+                now_ms = self._environment.clock.expiry_ms()
+                await in_slices(log.producers.expire(now_ms, expiration_ms=self._settings.producer_id_expiration_ms))
+
+    def fail(self, error: Exception) -> None:
+        """Take the directory offline after a disk error. Its files are closed, and nothing is written any more."""
+        if self.failure is not None:
+            return
+        self.failure = str(error)
+        for log in self.logs.values():
+            log.refuse_appends(f"log directory {self.path} failed: {error}")
+        self._on_failure(self)
+        self.abandon()
+        for known in (self.logs, self.high_watermarks, self.cleaned_offsets, self.futures):
+            known.clear()
+        self.departures.on_gone()
+
+    # --- closing ------------------------------------------------------------------------------------------------------
+
+    async def close(self, *, broker_epoch: BrokerEpoch = NO_BROKER_EPOCH) -> None:
+        """Close every log cleanly, write the checkpoints and the mark of a clean shutdown, and release the lock.
+
+        If a log can't be closed, that is logged, and the next start checks all logs.
+        """
+        await self.departures.wait_for_all(timeout_s=DEPARTURES_WAIT_S)
+        if self._unlock is None:
+            return
+        self._background.cancel()
+        await self._background.wait()
+        problems = await self._close_logs()
+        for future in self.futures.values():
+            if isinstance(future, Log):
+                future.abandon()  # The next start checks it.
+        try:
+            await self._checkpoint_logs()
+            await self.checkpoint_topic_ids()
+            problems += [f"the former log {path} is open in another program" for path in self.departures.paths]  # It was not flushed.
+            is_locked = self._unlock is not None  # It may have failed or been abandoned meanwhile.
+            if is_locked and not problems and not any(log.failed for log in self.logs.values()):
+                # The mark promises that all files of all logs are on disk as they were closed: the next start checks none of them.
+                await self._files.replace_later(self._path(checkpoints.CLEAN_SHUTDOWN), b'{"version":0,"brokerEpoch":%d}' % broker_epoch)
+        except StorageError as error:
+            problems.append(str(error))
+        for problem in problems:
+            logger.error("%s was not closed cleanly: %s", self.path, problem)
+        self._release()
+
+    async def _close_logs(self) -> list[str]:
+        """Return what went wrong."""
+        logs = list(self.logs.values())
+        if (whole := worth_syncing(self._file_system, logs=len(logs))) is not None:
+            try:
+                await self._checkpoint_cuts()  # As in `LogFlusher.flush`.
+            except StorageError as error:
+                return [str(error)]
+            return await close_together(logs, whole)
+        problems: list[str] = []
+
+        async def close_one(log: Log) -> None:
+            try:
+                await log.close()
+            except KafkaStorageError as error:
+                problems.append(str(error))
+
+        await self._for_each(close_one, logs)
+        return problems
+
+    def abandon(self) -> None:
+        """Release everything without writing, as a crash does."""
+        self._background.cancel()
+        for log in (*self.logs.values(), *self.futures.values()):
+            if isinstance(log, Log):
+                log.abandon()
+        self._release()
+
+    def _release(self) -> None:
+        self.departures.abandon()
+        if self._file_system is not None:
+            self._file_system.close()
+            self._file_system = None
+        if self._unlock is not None:
+            self._unlock()
+            self._unlock = None
+
+    async def _for_each(self, work: Callable[[Any], Coroutine[Any, Any, None]], items: Iterable[Any]) -> None:
+        """Run `work` for all items, `num.recovery.threads.per.data.dir` at a time. Raises the first error after those running have ended."""
+        waiting = iter(items)
+
+        async def run() -> None:
+            for item in waiting:
+                await work(item)
+
+        results = await asyncio.gather(*(run() for _ in range(self._settings.num_recovery_threads_per_data_dir)), return_exceptions=True)
+        for result in results:
+            if isinstance(result, BaseException):
+                raise result
+
+    def _directory_of(self, name: TopicPartition) -> PartitionDirectory:
+        return PartitionDirectory(self._handles, self._path(str(name)))
+
+    def _path(self, name: str) -> str:
+        return f"{self.path}/{name}"

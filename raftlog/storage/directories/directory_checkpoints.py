@@ -1,0 +1,132 @@
+"""The checkpoints of a log directory: recovery points, log starts, high watermarks, cleaned offsets and the inventory."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+
+from raftlog.environment import Files
+from raftlog.ids import Offset, TopicPartition
+from raftlog.storage.directories.segment_counts import mark_of
+from raftlog.storage.log.log import Log
+from raftlog.storage.side_files import checkpoints, inventory
+from raftlog.storage.side_files.checkpoints import OffsetCheckpoints, RebuiltFile, pause_if_many
+
+
+class DirectoryCheckpoints:
+    """The part of a `LogDirectory` that writes its checkpoints, with the state that they are made from."""
+
+    def __init__(self, path: str, files: Files) -> None:
+        self.path = path
+        self.logs: dict[TopicPartition, Log] = {}
+        self.high_watermarks: dict[TopicPartition, Offset] = {}  # As last checkpointed.
+        self.cleaned_offsets: dict[TopicPartition, Offset] = {}  # Compacted below. A hint, which may be older than the log.
+        self.failure: str | None = None  # Why the directory is offline.
+        self.vanished: dict[TopicPartition, Offset] = {}  # Logs that only the checkpoint still has. It keeps them until they are accepted.
+        self.inventory: inventory.Inventory | None = None  # As it is on disk.
+        self.holed: dict[TopicPartition, int] = {}  # Logs with fewer segments than they had. The checkpoint keeps that number until they are judged.
+        self._files = files
+        self._checkpoints = OffsetCheckpoints(files, path, tags=self._tags)
+        self._cuts = self._cuts_written = 0  # How often a log was cut at either end, and how many of these cuts are in the checkpoints.
+        self._cuts_writing = asyncio.Lock()
+        self._recovery_points: Mapping[TopicPartition, Offset] = {}  # As on disk.
+        self._checkpointing = asyncio.Lock()
+
+    def _tags(self) -> dict[TopicPartition, str]:
+        return {name: checkpoints.tag_of(log.topic_id) for name, log in self.logs.items()}
+
+    async def _read_checkpoint(self, name: str) -> dict[TopicPartition, Offset]:
+        """Return a copy of a file's content. Other tasks run after a large one. Raises StorageError."""
+        offsets = dict(self._checkpoints.read(name))
+        await pause_if_many(len(offsets))
+        return offsets
+
+    async def retag_checkpoints(self) -> None:
+        """Write the checkpoints again after the topic id of a log was corrected. Raises StorageError."""
+        self._checkpoints.retag()
+        await self._checkpoint_logs()
+
+    async def _checkpoint_logs(self) -> None:
+        cuts = self._cuts
+        await self.checkpoint_recovery_points()
+        await pause_if_many(len(self.logs))
+        await self.checkpoint_log_starts()
+        await self.checkpoint_high_watermarks({})
+        await self.checkpoint_cleaned_offsets()
+        self._cuts_written = max(self._cuts_written, cuts)
+
+    async def checkpoint_recovery_points(self) -> None:
+        """Write the recovery points and the numbers of segments below them. At no moment are the numbers on disk too high."""
+        async with self._checkpointing:
+            await pause_if_many(len(self.logs))
+            points = self.vanished | {name: log.flusher.promised_offset for name, log in self.logs.items()}
+            with self._checkpoints.pending(points):
+                await self._write_segment_counts(self._recovery_points)
+                await self._write(checkpoints.RECOVERY_POINTS, points)
+            self._recovery_points = points
+            await pause_if_many(len(self.logs))
+            await self._write_segment_counts(points)
+
+    async def _write_segment_counts(self, points: Mapping[TopicPartition, Offset]) -> None:
+        counts = self._segment_counts(points)
+        with self._checkpoints.pending(counts):
+            await self._write(checkpoints.SEGMENT_COUNTS, counts)
+
+    def _segment_counts(self, points: Mapping[TopicPartition, Offset]) -> dict[TopicPartition, int]:
+        """Compacted logs are left out, because compaction joins segments."""
+        logs = ((name, log) for name, log in self.logs.items() if len(log.segments) > 1 and not log.config.compacts)
+        return {name: mark_of(log, min(points.get(name, 0), log.flusher.promised_offset)) for name, log in logs} | self.holed
+
+    async def write_inventory(self, content: inventory.Inventory) -> None:
+        """Raises StorageError."""
+        if content != self.inventory and self.failure is None:
+            await inventory.write(self._files, self.path, content)
+            self.inventory = content
+
+    async def _write(self, name: str, offsets: Mapping[TopicPartition, Offset]) -> None:
+        if self.failure is None:  # Else the logs are closed, and the files on disk are still right.
+            await self._checkpoints.write(name, offsets)
+
+    async def _checkpoint_cuts(self) -> None:
+        """Write the checkpoints if they lack a cut. A new leader can cause many cuts at once: one write is enough for them."""
+        cuts = self._cuts
+        async with self._cuts_writing:
+            if self._cuts_written < cuts:
+                await self._checkpoint_logs()
+
+    async def checkpoint_log_starts(self) -> None:
+        """Write where the logs begin. Raises StorageError.
+
+        Unlike in Kafka's file, this includes logs that begin with a segment: a power loss may bring back the segments before it.
+        """
+        starts = {name: log.earliest_offset for name, log in self.logs.items() if log.earliest_offset > 0}
+        with self._checkpoints.pending(starts):
+            await self._write(checkpoints.LOG_STARTS, starts)
+
+    async def checkpoint_topic_ids(self) -> None:
+        """Write a copy of the topic ids. Only a start after a clean stop uses it, so a stop is early enough."""
+        await pause_if_many(len(self.logs))
+        await self._write(checkpoints.TOPIC_IDS, {name: log.topic_id.int for name, log in self.logs.items()})
+
+    async def rebuild_checkpoints(self) -> list[RebuiltFile]:
+        """Write the checkpoints again that are damaged, and return them. Raises StorageError."""
+        await self._checkpoints.restore()
+        return self.take_rebuilt()
+
+    def take_rebuilt(self) -> list[RebuiltFile]:
+        """Return the damaged checkpoints that were found since the last call."""
+        rebuilt, self._checkpoints.rebuilt = self._checkpoints.rebuilt, []
+        return rebuilt
+
+    async def forget_cleaned(self, name: TopicPartition) -> None:
+        """Let the next compaction of a log begin at its start. Raises StorageError."""
+        self.cleaned_offsets.pop(name, None)
+        await self.checkpoint_cleaned_offsets()
+
+    async def checkpoint_cleaned_offsets(self) -> None:
+        await self._write(checkpoints.CLEANED_OFFSETS, self.cleaned_offsets)
+
+    async def checkpoint_high_watermarks(self, high_watermarks: Mapping[TopicPartition, Offset]) -> None:
+        """Logs that are not named keep their last checkpoint. Raises StorageError."""
+        self.high_watermarks.update((name, mark) for name, mark in high_watermarks.items() if name in self.logs)
+        await self._write(checkpoints.HIGH_WATERMARKS, self.high_watermarks)

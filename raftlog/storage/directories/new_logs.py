@@ -1,0 +1,88 @@
+"""Brings the topic ids of new logs to disk. After a power loss, a log without one is set aside as a stray."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Iterable, Mapping, Sequence
+from itertools import islice
+from typing import Final
+
+from raftlog.environment import Files, FileSystem
+from raftlog.errors import StorageError
+from raftlog.ids import TopicPartition
+from raftlog.storage.disk.file_systems import worth_syncing
+from raftlog.storage.log.log import Log
+
+LOGS_PER_SLICE: Final = 20  # Written in one turn of the event loop.
+SYNCED_AT_ONCE_MAX: Final = 32  # One by one. Then rolled segments and checkpoints have their turn again.
+
+logger = logging.getLogger("raftlog.storage.new_logs")  # Operators set its level by this name.
+
+
+class NewLogs:
+    """The logs of one directory whose topic ids are not on disk."""
+
+    def __init__(self, path: str, files: Files, logs: Mapping[TopicPartition, Log]) -> None:
+        self._path = path
+        self._files = files
+        self._logs = logs
+        self._names: dict[TopicPartition, None] = {}
+
+    def __len__(self) -> int:
+        return len(self._names)
+
+    def add(self, name: TopicPartition) -> None:
+        """This log is new, or has got another topic id."""
+        self._names[name] = None
+
+    async def sync(self, file_system: FileSystem | None) -> None:
+        """Bring topic ids to disk: all if the file system can be synced as a whole, else some. Raises StorageError."""
+        whole = worth_syncing(file_system, logs=len(self._names))
+        names = list(islice(self._names, None if whole else SYNCED_AT_ONCE_MAX))
+        for name in names:
+            del self._names[name]
+        try:
+            synced = await (self._sync_each(names) if whole is None else self._sync_whole(names, whole))
+        except BaseException:
+            self._names.update(dict.fromkeys(names))
+            raise
+        for log in synced:
+            if log.topic_partition not in self._names:  # Else it got another topic id meanwhile.
+                log.flusher.is_identity_synced = True
+
+    async def _sync_whole(self, names: Sequence[TopicPartition], file_system: FileSystem) -> list[Log]:
+        logs = []
+        for number, name in enumerate(names, 1):
+            log = self._logs.get(name)
+            if log is not None and not log.flusher.is_identity_synced and file_system.holds(log.directory):
+                log.flusher.write_identity()
+                logs.append(log)
+            if number % LOGS_PER_SLICE == 0:
+                await asyncio.sleep(0)
+        if not logs:
+            return await self._sync_each(names)
+        try:
+            await file_system.sync_later()
+        except StorageError as error:  # Perhaps only another program's write has failed.
+            logger.warning("%s; syncing %d new partitions one by one", error, len(logs))
+            return await self._sync_each(names)
+        covered = {log.topic_partition for log in logs}
+        return logs + await self._sync_each([name for name in names if name not in covered])  # Links to other disks.
+
+    async def _sync_each(self, names: Iterable[TopicPartition]) -> list[Log]:
+        synced = []
+        for name in names:
+            log = self._logs.get(name)
+            if log is None or log.flusher.is_identity_synced:
+                continue
+            try:
+                await log.flusher.sync_identity()
+            except StorageError:
+                if log is self._logs.get(name):  # Else it was deleted meanwhile.
+                    raise
+                continue
+            synced.append(log)
+        if synced:
+            await self._files.sync_directory_later(self._path)
+        return synced

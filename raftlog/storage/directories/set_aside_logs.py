@@ -1,0 +1,277 @@
+"""Records that a replica has set aside instead of destroying them: their directories, and how they are written and removed.
+
+Format, version 1: `aside+<topic>-<partition>.<32 hex digits>-stray` in a log directory has Kafka's segment files, `partition.metadata`,
+and `aside.json`, which is written last. `restored.json` says that the records are in a topic again.
+
+Kafka refuses to start with an unknown directory, but accepts those that end with `-stray`. It opens them with the checkpoints of the
+partition in their name, and empties one that ends below that partition's start. No topic has a `+` in its name, so this never applies.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import os
+import re
+from typing import Final
+
+import msgspec
+
+from raftlog.environment import Buffer, File, Files
+from raftlog.errors import StorageError
+from raftlog.ids import NO_UUID, Offset, TopicName, TopicPartition, format_uuid
+from raftlog.protocol.batches import iterate_headers, parse_header
+from raftlog.storage.directories.directory_names import DELETED_SUFFIX, FILE_NAME_CHARACTERS_MAX, STRAY_SUFFIX, UNIQUE_CHARACTERS
+from raftlog.storage.disk import locked_files
+from raftlog.storage.disk.free_space import SPARE_BYTES
+from raftlog.storage.log.log import Log
+from raftlog.storage.segments.segment_files import LOG_SUFFIX, file_name
+from raftlog.storage.side_files import checkpoints
+
+VERSION: Final = 1
+PREFIX: Final = "aside+"
+DESCRIPTION: Final = "aside.json"
+RESTORED: Final = "restored.json"
+COPY_BYTES: Final = 256 * 1024  # Copied in one turn of the event loop. The headers of the smallest batches take 3 ms.
+SEGMENT_BYTES_MAX: Final = 1 << 30
+SEGMENT_OFFSETS_MAX: Final = 2**31 - 1  # Kafka's indexes count from the start of a segment, in 32 bits.
+UNKNOWN_REASON: Final = "the node stopped before it had noted the reason"
+DAMAGED_REASON: Final = f"the reason is not known, as {DESCRIPTION} is damaged"
+_NAME: Final = re.compile(rf"{re.escape(PREFIX)}([a-zA-Z0-9._-]+)-(\d+)\.[0-9a-f]{{32}}{STRAY_SUFFIX}")
+
+
+class Aside(msgspec.Struct, frozen=True, kw_only=True):
+    """The content of `aside.json`. Records below `start_offset` were deleted before. `end_offset` is exclusive, and -1 if it is not known."""
+
+    version: int = VERSION
+    topic: TopicName
+    partition: int
+    topic_id: str
+    start_offset: Offset
+    end_offset: Offset
+    size_bytes: int
+    time_ms: int
+    reason: str
+
+    @property
+    def name(self) -> TopicPartition:
+        return TopicPartition(self.topic, self.partition)
+
+    @property
+    def offsets(self) -> str:
+        """The offsets, for messages."""
+        return f"offsets {self.start_offset} to {self.end_offset - 1 if self.end_offset >= 0 else 'the end'}"
+
+
+def is_aside(path: str) -> bool:
+    """True if the directory has the name of records that were set aside."""
+    return _NAME.fullmatch(os.path.basename(path)) is not None
+
+
+def find(files: Files, log_directory: str) -> list[str]:
+    """Return the paths of all records that are set aside in a log directory. Raises StorageError."""
+    return [f"{log_directory}/{name}" for name in files.list(log_directory) if name.startswith(PREFIX) and is_aside(name)]
+
+
+def segments_in(files: Files, path: str) -> list[str]:
+    """Return the paths of the segments, oldest first. Raises StorageError."""
+    return [f"{path}/{name}" for name in files.list(path) if name.endswith(LOG_SUFFIX) and name.removesuffix(LOG_SUFFIX).isdigit()]
+
+
+def is_restored(files: Files, path: str) -> bool:
+    return files.exists(f"{path}/{RESTORED}")
+
+
+def read(files: Files, path: str, *, now_ms: int) -> Aside:
+    """Return the description. If it is missing or damaged, return what the files tell. Raises StorageError, also for another version."""
+    is_described = files.exists(f"{path}/{DESCRIPTION}")
+    if is_described and (found := _parse(f"{path}/{DESCRIPTION}", files.read(f"{path}/{DESCRIPTION}"))) is not None:
+        return found
+    match = _NAME.fullmatch(os.path.basename(path))
+    if match is None:
+        raise StorageError(f"{path} has no records that were set aside: such directories are named {PREFIX}TOPIC-PARTITION.ID{STRAY_SUFFIX}")
+    try:
+        topic_id = checkpoints.read(files, f"{path}/{checkpoints.PARTITION_METADATA}", checkpoints.parse_partition_metadata)
+    except StorageError:
+        topic_id = NO_UUID
+    segments = segments_in(files, path)
+    return Aside(
+        topic=match[1],
+        partition=int(match[2]),
+        topic_id=format_uuid(topic_id),
+        start_offset=int(os.path.basename(segments[0]).removesuffix(LOG_SUFFIX)) if segments else 0,
+        end_offset=-1,
+        size_bytes=size_of(files, path),
+        time_ms=now_ms,
+        reason=DAMAGED_REASON if is_described else UNKNOWN_REASON,
+    )
+
+
+def _parse(path: str, content: bytes) -> Aside | None:
+    """Return None if the content is damaged."""
+    try:
+        version = msgspec.json.decode(content, type=dict).get("version")
+        if isinstance(version, int) and version != VERSION:
+            raise StorageError(f"{path} can't be read: it has version {version}, and this release reads version {VERSION}")
+        return msgspec.json.decode(content, type=Aside)
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        return None
+
+
+def size_of(files: Files, path: str) -> int:
+    """Return the bytes that the segments have now. Raises StorageError."""
+    size_bytes = 0
+    for segment in segments_in(files, path):
+        file = files.open(segment)
+        try:
+            size_bytes += file.size()
+        finally:
+            file.close()
+    return size_bytes
+
+
+def describe(log: Log, *, start_offset: Offset, size_bytes: int, reason: str, now_ms: int) -> Aside:
+    """Return the description of a log's records from `start_offset` on."""
+    return Aside(
+        topic=log.topic_partition.topic,
+        partition=log.topic_partition.partition,
+        topic_id=format_uuid(log.topic_id),
+        start_offset=start_offset,
+        end_offset=log.log_end_offset,
+        size_bytes=size_bytes,
+        time_ms=now_ms,
+        reason=reason,
+    )
+
+
+def path_for(log: Log, identity: bytes) -> str:
+    """Return the directory for records of this log. The same `identity` gives the same one."""
+    unique = hashlib.sha256(identity).hexdigest()[:UNIQUE_CHARACTERS]
+    log_directory = log.directory.rpartition("/")[0] or "."  # It is spelled as for `find`. `dirname` would drop a slash at its end.
+    return f"{log_directory}/{stem_for(log.topic_partition)}.{unique}{STRAY_SUFFIX}"
+
+
+def stem_for(name: TopicPartition) -> str:
+    """Return the part before the last dot in the names of a partition's directories."""
+    other_parts = f"{PREFIX}-{name.partition}.{DELETED_SUFFIX}"
+    room = FILE_NAME_CHARACTERS_MAX - UNIQUE_CHARACTERS - len(other_parts)
+    return f"{PREFIX}{name.topic[:room]}-{name.partition}"
+
+
+async def complete(files: Files, path: str, aside: Aside) -> None:
+    """Bring the segments and the directory's name to disk, then write the description. Raises StorageError."""
+    await _sync(files, path)
+    await files.sync_directory_later(_parent(path))
+    await files.replace_later(f"{path}/{DESCRIPTION}", msgspec.json.format(msgspec.json.encode(aside)) + b"\n")
+
+
+async def _sync(files: Files, path: str) -> None:
+    for segment in segments_in(files, path):
+        file = files.open(segment)
+        try:
+            await file.sync_later()
+        finally:
+            file.close()
+    await files.sync_directory_later(path)
+
+
+async def copy_tail(files: Files, log: Log, offset: Offset, *, reason: str, now_ms: int) -> tuple[str, Aside]:
+    """Copy the batches that reach `offset` or beyond, and return the path and the description once they are on disk.
+
+    A copy of the same batches from before a crash is used again if it is whole. Raises StorageError if the copy can't be written,
+    KafkaStorageError if the log can't be read.
+    """
+    end_offset, first = log.log_end_offset, await _read(log, offset)
+    start_offset = max(parse_header(first).base_offset if len(first) else offset, log.log_start_offset)
+    identity = (log.topic_id.int, log.topic_partition.partition, start_offset, end_offset, log.epochs.epoch_at(end_offset - 1))
+    path = path_for(log, repr(identity).encode() + (repr(tuple(parse_header(first))).encode() if len(first) else b""))
+    if files.exists(f"{path}/{DESCRIPTION}"):
+        earlier = read(files, path, now_ms=now_ms)
+        if earlier.end_offset == end_offset and earlier.size_bytes <= size_of(files, path):
+            await files.sync_directory_later(path)
+            return path, earlier
+    await remove(files, path)
+    segments = log.segments.from_offset(start_offset)
+    skipped_bytes = segments[0].index.position_for(start_offset) if segments[0].is_index_loaded else 0
+    await require_room(files, _parent(path), sum(segment.size_bytes for segment in segments) - skipped_bytes)
+    unfinished = _as_deleted(path)  # Each start removes it, also one of Kafka.
+    await _remove_files(files, unfinished)
+    try:
+        files.make_directory(unfinished)
+        await files.replace_later(f"{unfinished}/{checkpoints.PARTITION_METADATA}", checkpoints.format_partition_metadata(log.topic_id))
+        size_bytes = await _copy(files, log, unfinished, start_offset=start_offset, end_offset=end_offset)
+        await files.sync_directory_later(unfinished)
+        await locked_files.rename(files, unfinished, path)
+    except Exception:
+        await _remove_files(files, unfinished)
+        raise
+    aside = describe(log, start_offset=start_offset, size_bytes=size_bytes, reason=reason, now_ms=now_ms)
+    await complete(files, path, aside)
+    return path, aside
+
+
+async def require_room(files: Files, directory: str, size_bytes: int) -> None:
+    """Raise StorageError unless a copy of this size leaves SPARE_BYTES free."""
+    usable_bytes = (await files.space_later(directory)).usable_bytes
+    if usable_bytes < size_bytes + SPARE_BYTES:
+        raise StorageError(f"{directory} has {usable_bytes} bytes free, and {size_bytes + SPARE_BYTES} are needed")
+
+
+async def _read(log: Log, offset: Offset) -> Buffer:
+    offset = max(offset, log.log_start_offset)  # Retention continues meanwhile.
+    # No other replica can repair records that only this one has, so the copy takes them as they are.
+    return await log.read_cold(offset, size_bytes_max=COPY_BYTES, end_offset=log.log_end_offset, minimum_one_batch=True, passes_damage=True)
+
+
+async def _copy(files: Files, log: Log, path: str, *, start_offset: Offset, end_offset: Offset) -> int:
+    """Write and sync the segments, and return their size."""
+    file: File | None = None
+    offset, base_offset, position, size_bytes = start_offset, 0, 0, 0
+    try:
+        while offset < end_offset and len(batches := await _read(log, offset)):
+            offset = max(header.end_offset for _, header in iterate_headers(batches))
+            if file is None or position + len(batches) > SEGMENT_BYTES_MAX or offset - base_offset > SEGMENT_OFFSETS_MAX:
+                if file is not None:
+                    await file.sync_later()
+                    file.close()
+                base_offset, position = parse_header(batches).base_offset, 0
+                file = files.open(f"{path}/{file_name(base_offset, LOG_SUFFIX)}", create=True)
+            file.write_at(position, (batches,))
+            position += len(batches)
+            size_bytes += len(batches)
+            await asyncio.sleep(0)
+        if file is not None:
+            await file.sync_later()
+    finally:
+        if file is not None:
+            file.close()
+    return size_bytes
+
+
+async def remove(files: Files, path: str) -> None:
+    """Remove records that were set aside, if they exist. After a crash, the next start of the node finishes it. Raises StorageError."""
+    if files.exists(path):
+        await _remove_files(files, await mark_deleted(files, path))
+
+
+async def mark_deleted(files: Files, path: str) -> str:
+    """Give a directory the name of a deleted log, and return its new path. Raises StorageError."""
+    deleted = _as_deleted(path)
+    await _remove_files(files, deleted)
+    await locked_files.rename(files, path, deleted)
+    await files.sync_directory_later(_parent(path))
+    return deleted
+
+
+async def _remove_files(files: Files, path: str) -> None:
+    for name in files.list(path):
+        await files.remove_later(f"{path}/{name}")
+    files.remove_tree(path)
+
+
+def _as_deleted(path: str) -> str:
+    return path.removesuffix(STRAY_SUFFIX) + DELETED_SUFFIX
+
+
+def _parent(path: str) -> str:
+    return os.path.dirname(path) or "."

@@ -1,0 +1,115 @@
+"""Ranges of the operating system's files that wait to be sent. See zero_copy.py for the rules."""
+
+from __future__ import annotations
+
+import _thread
+import contextlib
+import functools
+import os
+import time
+from typing import Final, Protocol
+
+from raftlog.environment import Buffer, File, FileRange
+from raftlog.errors import StorageError
+from raftlog.system import descriptors, page_cache
+
+CACHED_FOR_S: Final = 0.001  # Pages that were in the cache so recently are taken to be still there.
+LOANS_MAX: Final = 1024  # In this process. Each may come to keep a descriptor. Beyond it, the records of further files are copied.
+
+_loans: Final[dict[int, os.stat_result | None]] = {}  # By `id`. A loan that keeps its file open has the status of that file.
+
+
+class LendingFile(File, Protocol):
+    """The part of OsFile that is used here."""
+
+    def fileno(self) -> int: ...
+    def is_cached(self, offset: int, size_bytes: int) -> bool: ...
+
+
+@functools.cache
+def loans_max() -> int:
+    return min(LOANS_MAX, descriptors.limit() // 8)
+
+
+def has_room_for_loan() -> bool:
+    return len(_loans) < loans_max()
+
+
+def is_kept(fd: int) -> bool:
+    """Return True if a loan keeps this file open, because a range of it is not sent yet. Raises OSError."""
+    status = os.fstat(fd)
+    return any(kept is not None and os.path.samestat(kept, status) for kept in _loans.copy().values())
+
+
+class Loan:
+    """The unsent ranges of one open file share this. It ends with the last of them."""
+
+    __slots__ = ("__weakref__", "file", "path")
+
+    def __init__(self, file: LendingFile, path: str) -> None:
+        self.file: LendingFile | None = file
+        self.path = path
+        _loans[id(self)] = None
+
+    def keep(self, file: LendingFile) -> None:
+        """Take the descriptor of a file that is being closed, and close it at the end of the loan."""
+        try:
+            _loans[id(self)] = os.fstat(file.fileno())
+            self.file = file
+        except OSError:
+            self.file = None
+            file.close()
+
+    def __del__(self) -> None:
+        if _loans.pop(id(self), None) is not None and self.file is not None:
+            # The last close of a removed file frees its blocks, which takes long. An executor has locks, which a finalizer must not take.
+            with contextlib.suppress(OSError, RuntimeError):
+                if not os.fstat(self.file.fileno()).st_nlink:
+                    _thread.start_new_thread(self.file.close, ())
+                    return
+            self.file.close()
+
+
+class OsFileRange(FileRange):
+    """A range that was in the page cache at `cached_s` of `time.monotonic`."""
+
+    __slots__ = ("__weakref__", "_cached_s", "_loan", "_position", "_size_bytes")
+
+    def __init__(self, loan: Loan, position: int, size_bytes: int, head: Buffer, cached_s: float) -> None:
+        self.head = head
+        self._loan: Loan | None = loan
+        self._position = position
+        self._size_bytes = size_bytes
+        self._cached_s = cached_s
+
+    def __len__(self) -> int:
+        return self._size_bytes
+
+    def send(self, socket_fd: int, size_bytes_max: int) -> int | None:
+        file, size_bytes = self._file(), min(size_bytes_max, self._size_bytes)
+        if time.monotonic() > self._cached_s + CACHED_FOR_S and not file.is_cached(self._position, size_bytes):
+            return None
+        sent_bytes = page_cache.send(file.fileno(), socket_fd, self._position, size_bytes)
+        if not sent_bytes:
+            raise self._lost()
+        self._position += sent_bytes
+        self._size_bytes -= sent_bytes
+        if not self._size_bytes:
+            self._loan = None
+        return sent_bytes
+
+    async def read(self) -> Buffer:
+        copy = await self._file().read_at_cold(self._position, self._size_bytes)
+        self._file()  # A file that was given up meanwhile may have been written again.
+        if len(copy) != self._size_bytes:
+            raise self._lost()
+        return copy
+
+    def _file(self) -> LendingFile:
+        if self._loan is None or self._loan.file is None:
+            raise self._lost()
+        return self._loan.file
+
+    def _lost(self) -> StorageError:
+        assert self._loan is not None
+        return StorageError(f"{self._loan.path} was closed or cut before its records were sent")

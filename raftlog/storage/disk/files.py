@@ -1,0 +1,505 @@
+"""The operating system's files: the production `environment.Files`. Only this module opens files.
+
+A read tries the page cache first (on Linux; elsewhere it may block); if the disk is needed, a thread of aiofiles reads. Writes go to
+the page cache. Only the owner can read the files, because the metadata log has the credentials of users.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import errno
+import functools
+import logging
+import os
+import shutil
+import stat
+import threading
+import time
+import weakref
+from collections.abc import Callable, Sequence
+from typing import ClassVar, Final, TypeVar
+
+from aiofiles.ospath import wrap
+
+from raftlog.environment import Buffer, DiskWait, Records, Space
+from raftlog.errors import StorageError, WrongDirectory
+from raftlog.storage.disk.disk_waits import OS_WAITS
+from raftlog.storage.disk.file_ranges import CACHED_FOR_S, Loan, OsFileRange, has_room_for_loan, is_kept
+from raftlog.storage.disk.file_systems import OsFileSystem
+from raftlog.storage.disk.spare_descriptors import SPARE, is_shortage
+from raftlog.system import file_systems, page_cache
+from raftlog.system.files import (
+    READ_CACHED,
+    duplicate,
+    is_busy,
+    is_held,
+    native_path,
+    open_file,
+    patiently,
+    pread,
+    pread_cached,
+    pwritev,
+    sync_data,
+    sync_directory,
+    sync_file,
+    truncate,
+)
+from raftlog.system.locks import try_lock
+
+_BUFFERS_MAX: Final = 1024  # Per write. The system refuses more (IOV_MAX).
+
+# The errors of a file system without RWF_NOWAIT, or if the page is not in the cache.
+_WOULD_WAIT: Final = frozenset({errno.EAGAIN, errno.EOPNOTSUPP, errno.EINVAL, errno.ENOSYS})
+
+_Result = TypeVar("_Result")
+
+logger = logging.getLogger("raftlog.storage.files")  # Operators set its level by this name.
+
+
+@functools.cache
+def _warn_once(reason: str) -> None:
+    logger.warning("log segments are not preallocated, although preallocate is set: %s", reason)
+
+
+def _open_patiently(path: str, flags: int) -> int:
+    return SPARE.call(lambda: patiently(open_file, path, flags))
+
+
+def _failure(verb: str, path: str, error: OSError) -> StorageError:
+    advice = "; the disk is not at fault: raise the limit of open files" if is_shortage(error) else ""
+    return StorageError(f"can't {verb} {path}: {error.strerror or error}{advice}")
+
+
+class _Syncs:
+    """The syncs of one open file. Linux reports a failed write to only one of them, which may have been cancelled or may end last.
+
+    So they run one after the other, and after a failure all fail.
+    """
+
+    __slots__ = ("_lock", "error")
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self.error: OSError | None = None
+
+    def run(self, fd: int) -> None:
+        with self._lock:
+            if self.error is None:
+                try:
+                    sync_data(fd)
+                except OSError as error:
+                    self.error = error
+
+    def run_and_close(self, copy: OsFile, fd: int) -> None:
+        try:
+            self.run(fd)
+        finally:
+            copy.close()
+
+
+class OsFile:
+    """One open file; see `environment.File`."""
+
+    __slots__ = ("_cached", "_can_lend", "_fd", "_loan", "_pages", "_path", "_syncs")
+
+    def __init__(self, path: str, fd: int) -> None:
+        self._path = path
+        self._fd = fd
+        self._syncs = _Syncs()
+        self._pages = page_cache.Pages(fd)
+        self._can_lend: bool | None = None
+        self._cached = (0, 0, 0.0)  # The offset and size of the last range that `lend` has found in the cache, and when.
+        self._loan: weakref.ref[Loan] | None = None
+
+    def size(self) -> int:
+        try:
+            return os.fstat(self._fd).st_size
+        except OSError as error:
+            raise _failure("look at", self._path, error) from error
+
+    def write_at(self, offset: int, buffers: Sequence[Buffer]) -> None:
+        if len(buffers) > _BUFFERS_MAX:
+            buffers = (b"".join(buffers),)
+        try:
+            written = pwritev(self._fd, buffers, offset)
+        except OSError as error:
+            raise _failure("write", self._path, error) from error
+        expected = sum(map(len, buffers))
+        if written != expected:
+            self._write_rest(offset + written, b"".join(buffers)[written:])
+
+    def _write_rest(self, offset: int, rest: bytes) -> None:
+        """Finish a short write. On a full disk, this raises the error."""
+        while rest:
+            try:
+                written = pwritev(self._fd, (rest,), offset)
+            except OSError as error:
+                raise _failure("write", self._path, error) from error
+            if written == 0:
+                raise StorageError(f"can't write {self._path}: short write")
+            offset += written
+            rest = rest[written:]
+
+    def read_at(self, offset: int, size_bytes: int) -> bytes:
+        try:
+            data = pread(self._fd, size_bytes, offset)
+            while 0 < len(data) < size_bytes:
+                more = pread(self._fd, size_bytes - len(data), offset + len(data))
+                if not more:
+                    break
+                data += more
+        except OSError as error:
+            raise _failure("read", self._path, error) from error
+        return data
+
+    def read_at_cached(self, offset: int, size_bytes: int) -> Buffer | None:
+        if pread_cached is None:
+            return self.read_at(offset, size_bytes)
+        buffer = bytearray(size_bytes)
+        try:
+            size = pread_cached(self._fd, (buffer,), offset, READ_CACHED)
+        except OSError as error:
+            if error.errno in _WOULD_WAIT:
+                return None
+            raise _failure("read", self._path, error) from error
+        if size == size_bytes:
+            return buffer  # To return bytes would copy it once more.
+        if offset + size < self.size():
+            return None  # The rest is not in the page cache.
+        del buffer[size:]
+        return buffer
+
+    def fileno(self) -> int:
+        return self._fd
+
+    def _duplicate(self) -> OsFile | None:
+        """Return a copy for a thread: this file may be closed, and its descriptor reused, before the thread is done.
+
+        Return None if descriptors are short. The caller then blocks, which keeps further work from piling up.
+        """
+        try:
+            return OsFile(self._path, duplicate(self._fd)) if SPARE.refill() else None
+        except OSError as error:
+            if is_shortage(error):
+                return None
+            raise _failure("open", self._path, error) from error
+
+    async def read_at_cold(self, offset: int, size_bytes: int) -> bytes:
+        copy = self._duplicate()
+        if copy is None:
+            return self.read_at(offset, size_bytes)
+        try:
+            data: bytes = await OS_WAITS.during(_read_later(copy, offset, size_bytes), self._path)
+            return data
+        finally:
+            copy.close()
+
+    async def read_at_uncached(self, offset: int, size_bytes: int) -> Buffer:
+        data = await self._in_thread(lambda fd: page_cache.read_around(fd, offset, size_bytes))
+        return await self.read_at_cold(offset, size_bytes) if data is None else data
+
+    def can_lend(self) -> bool:
+        if self._can_lend is None:
+            self._can_lend = self._reads_without_waiting() and page_cache.is_visible()
+        return self._can_lend
+
+    def _reads_without_waiting(self) -> bool:
+        """Return False if the file system refuses RWF_NOWAIT. It may then wait even for cached pages."""
+        if pread_cached is None:
+            return False
+        try:
+            pread_cached(self._fd, (bytearray(1),), 0, READ_CACHED)
+        except OSError as error:
+            if error.errno not in _WOULD_WAIT:
+                raise _failure("read", self._path, error) from error
+            return error.errno == errno.EAGAIN
+        return True
+
+    def is_cached(self, offset: int, size_bytes: int) -> bool:
+        return self._pages.are_cached(offset, size_bytes)
+
+    def lend(self, offset: int, size_bytes: int, head: Buffer) -> Records | None:
+        loan = None if self._loan is None else self._loan()
+        if loan is None:
+            if not has_room_for_loan():
+                return b""
+            loan = Loan(self, self._path)
+            self._loan = weakref.ref(loan)
+        now_s = time.monotonic()
+        cached_offset, cached_bytes, cached_s = self._cached
+        if cached_offset != offset or cached_bytes != size_bytes or now_s > cached_s + CACHED_FOR_S:
+            if not self.is_cached(offset, size_bytes):
+                return None
+            self._cached, cached_s = (offset, size_bytes, now_s), now_s
+        return OsFileRange(loan, offset, size_bytes, head, cached_s)
+
+    async def load(self, offset: int, size_bytes: int) -> None:
+        await self._in_thread(lambda fd: SPARE.call(page_cache.load, fd, offset, size_bytes))
+
+    async def is_in_flight(self, offset: int) -> bool:
+        if not self.can_lend():
+            return False
+
+        def look(fd: int) -> bool:
+            was_kept = is_kept(fd)  # This comes first: a range that ends later leaves its pages in a socket, where `evict` finds them.
+            self._syncs.run(fd)
+            return was_kept or not page_cache.evict(fd, offset)
+
+        found = await self._in_thread(look)
+        self._require_synced()
+        return found
+
+    async def _in_thread(self, action: Callable[[int], _Result]) -> _Result:
+        """Call `action` with a descriptor of this file, off the event loop."""
+        copy = self._duplicate()
+
+        def run() -> _Result:
+            try:
+                return action(self._fd if copy is None else copy._fd)
+            except OSError as error:
+                raise _failure("read", self._path, error) from error
+            finally:
+                if copy is not None:
+                    copy.close()
+
+        if copy is None:
+            return run()
+        running = asyncio.get_running_loop().run_in_executor(None, run)
+        return await OS_WAITS.during(asyncio.shield(running), self._path)
+
+    def truncate(self, size_bytes: int) -> None:
+        try:
+            truncate(self._fd, size_bytes)
+        except OSError as error:
+            raise _failure("truncate", self._path, error) from error
+
+    def reserve(self, size_bytes: int) -> None:
+        reserve = file_systems.reserver()
+        if reserve is None:
+            _warn_once("this operating system can't")
+        elif error_number := reserve(self._fd, size_bytes):
+            _warn_once(os.strerror(error_number))
+
+    def sync(self) -> None:
+        self._syncs.run(self._fd)
+        self._require_synced()
+
+    async def sync_later(self) -> None:
+        copy = self._duplicate()
+        if copy is None:
+            self.sync()
+            return
+        syncing = asyncio.get_running_loop().run_in_executor(None, self._syncs.run_and_close, copy, copy._fd)
+        await OS_WAITS.during(asyncio.shield(syncing), self._path, is_sync=True)
+        self._require_synced()
+
+    def _require_synced(self) -> None:
+        if (error := self._syncs.error) is not None:
+            raise _failure("sync", self._path, error) from error
+
+    def close(self) -> None:
+        if self._fd >= 0:
+            fd, self._fd = self._fd, -1
+            self._pages.close()
+            loan = None if self._loan is None else self._loan()
+            if loan is None:
+                os.close(fd)
+            else:
+                loan.keep(OsFile(self._path, fd))
+
+
+_read_later: Final = wrap(OsFile.read_at)
+
+
+class OsFiles:
+    """The operating system's files; see `environment.Files`."""
+
+    file_type: ClassVar[type[OsFile]] = OsFile
+
+    def open(self, path: str, *, create: bool = False) -> OsFile:
+        flags = os.O_RDWR | (os.O_CREAT if create else 0)
+        try:
+            return self.file_type(path, _open_patiently(path, flags))
+        except OSError as error:
+            raise _failure("open", path, error) from error
+
+    def exists(self, path: str) -> bool:
+        try:
+            found = os.stat(native_path(path))
+        except (FileNotFoundError, NotADirectoryError):
+            return False
+        except OSError as error:  # A disk that fails must not look empty.
+            raise _failure("look at", path, error) from error
+        return not path.endswith("/") or stat.S_ISDIR(found.st_mode)
+
+    def list(self, path: str) -> list[str]:
+        try:
+            return sorted(SPARE.call(os.listdir, native_path(path)))
+        except FileNotFoundError:
+            return []
+        except OSError as error:
+            raise _failure("list", path, error) from error
+
+    def make_directory(self, path: str) -> None:
+        try:
+            try:
+                os.mkdir(native_path(path))
+            except FileExistsError:
+                pass
+            except FileNotFoundError:  # Rare. To check the parents first would cost every new partition a call.
+                os.makedirs(native_path(path), exist_ok=True)
+        except OSError as error:
+            raise _failure("create directory", path, error) from error
+
+    def rename(self, source: str, target: str) -> None:
+        try:
+            patiently(os.replace, native_path(source), native_path(target))
+        except OSError as error:
+            raise _failure("rename", source, error) from error
+
+    def try_rename(self, source: str, target: str) -> bool:
+        try:
+            os.replace(native_path(source), native_path(target))
+        except OSError as error:
+            if is_busy(error):
+                return False
+            raise _failure("rename", source, error) from error
+        return True
+
+    def is_held(self, path: str) -> bool:
+        return is_held(path)
+
+    def remove(self, path: str) -> None:
+        try:
+            patiently(os.unlink, native_path(path))
+        except FileNotFoundError:
+            pass
+        except OSError as error:
+            raise _failure("remove", path, error) from error
+
+    async def remove_later(self, path: str) -> None:
+        await OS_WAITS.during(_remove_later(self, path), path)
+
+    def remove_tree(self, path: str) -> None:
+        try:
+            SPARE.call(patiently, shutil.rmtree, native_path(path))
+        except FileNotFoundError:
+            pass
+        except OSError as error:
+            raise _failure("remove", path, error) from error
+
+    def sync_directory(self, path: str) -> None:
+        try:
+            SPARE.call(patiently, sync_directory, path)
+        except OSError as error:
+            raise _failure("sync directory", path, error) from error
+
+    async def sync_directory_later(self, path: str) -> None:
+        await OS_WAITS.during(_sync_directory_later(self, path), path, is_sync=True)
+
+    def read(self, path: str) -> bytes:
+        try:
+            with open(path, "rb", buffering=0, opener=_open_patiently) as file:
+                return file.read()
+        except OSError as error:
+            raise _failure("read", path, error) from error
+
+    def size(self, path: str) -> int:
+        try:
+            return os.stat(native_path(path)).st_size
+        except OSError as error:
+            raise _failure("look at", path, error) from error
+
+    def modified_ms(self, path: str) -> int:
+        try:
+            return os.stat(native_path(path)).st_mtime_ns // 1_000_000
+        except OSError as error:
+            raise _failure("look at", path, error) from error
+
+    def set_modified_ms(self, path: str, modified_ms: int) -> None:
+        try:
+            os.utime(native_path(path), ns=(modified_ms * 1_000_000,) * 2)
+        except OSError as error:
+            raise _failure("set the time of", path, error) from error
+
+    def replace(self, path: str, content: bytes) -> None:
+        temporary = f"{path}.{threading.get_ident()}.tmp"  # Each thread has its own.
+        try:
+            with open(temporary, "wb", opener=_open_patiently) as file:
+                file.write(content)
+                file.flush()
+                sync_file(file.fileno())
+            patiently(os.replace, native_path(temporary), native_path(path))
+        except OSError as error:
+            with contextlib.suppress(OSError):
+                os.unlink(native_path(temporary))
+            raise _failure("write", path, error) from error
+        self.sync_directory(os.path.dirname(path) or ".")
+
+    async def replace_later(self, path: str, content: bytes) -> None:
+        writing = asyncio.ensure_future(_replace_later(self, path, content))
+        try:
+            await OS_WAITS.during(asyncio.shield(writing), path, is_sync=True)
+        except asyncio.CancelledError:
+            await asyncio.wait([writing])  # The thread can't be stopped, and must not overwrite what is written next.
+            raise
+
+    def space(self, path: str) -> Space:
+        try:
+            return Space(*file_systems.space_of(path))
+        except OSError as error:
+            raise _failure("look at the space of", path, error) from error
+
+    async def space_later(self, path: str) -> Space:
+        space: Space = await OS_WAITS.during(_space_later(self, path), path)
+        return space
+
+    def waits(self) -> Sequence[DiskWait]:
+        return OS_WAITS.current()
+
+    def file_system(self, directory: str) -> OsFileSystem:
+        try:
+            return OsFileSystem(directory, file_systems.open_file_system(directory))
+        except OSError as error:
+            raise _failure("open", directory, error) from error
+
+    def lock(self, path: str) -> Callable[[], None]:
+        try:
+            fd = _open_patiently(path, os.O_RDWR | os.O_CREAT)
+        except OSError as error:
+            raise _failure("open", path, error) from error
+        if not _lock_or_close(path, fd):
+            raise WrongDirectory(f"{path} is locked: another node uses this directory")
+        return lambda: os.close(fd)
+
+
+def _lock_or_close(path: str, fd: int) -> bool:
+    try:
+        if try_lock(fd, excludes_java=True):
+            return True
+    except OSError as error:
+        os.close(fd)
+        raise _failure("lock", path, error) from error
+    os.close(fd)
+    return False
+
+
+def is_locked(path: str) -> bool:
+    """Return whether a process has locked a file. Creates nothing. Raises StorageError."""
+    try:
+        fd = open_file(path, os.O_RDWR)
+    except FileNotFoundError:
+        return False
+    except OSError as error:
+        raise _failure("open", path, error) from error
+    if not _lock_or_close(path, fd):
+        return True
+    os.close(fd)
+    return False
+
+
+_sync_directory_later: Final = wrap(OsFiles.sync_directory)
+_replace_later: Final = wrap(OsFiles.replace)
+_remove_later: Final = wrap(OsFiles.remove)
+_space_later: Final = wrap(OsFiles.space)

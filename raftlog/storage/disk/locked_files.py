@@ -1,0 +1,47 @@
+"""Waits for files that are held: Windows can't rename or remove a file that is open, nor a directory with such a file in it.
+
+A virus scanner opens a file for a moment after it was written. The waits here leave the event loop free. On other systems nothing
+is ever held, so nothing here pauses.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+from typing import Final
+
+from raftlog.environment import Files
+from raftlog.errors import StorageError
+
+HELD_S_MAX: Final = 10.0
+PAUSE_S_MIN: Final = 0.005
+PAUSE_S_MAX: Final = 1.0
+
+logger = logging.getLogger("raftlog.storage.held")  # Operators set its level by this name.
+
+
+async def retry(attempt: Callable[[], bool]) -> bool:
+    """Call `attempt` until it returns True. Return False if it has not within HELD_S_MAX."""
+    waited_s = 0.0
+    while not attempt():
+        if waited_s >= HELD_S_MAX:
+            return False
+        pause_s = min(max(waited_s / 2, PAUSE_S_MIN), PAUSE_S_MAX)
+        await asyncio.sleep(pause_s)
+        waited_s += pause_s
+    return True
+
+
+async def insist(attempt: Callable[[], bool], path: str) -> None:
+    """As `retry`, for background work that can't be given up. After HELD_S_MAX it warns, and then tries once a second."""
+    if not await retry(attempt):
+        logger.warning("waiting for another program to close %s; exclude the log directories from virus scans and backups", path)
+        while not attempt():  # noqa: ASYNC110 - no event tells that another program has closed a file
+            await asyncio.sleep(PAUSE_S_MAX)
+
+
+async def rename(files: Files, source: str, target: str) -> None:
+    """Rename a file or a directory as soon as it is free. Raises StorageError."""
+    if not await retry(lambda: files.try_rename(source, target)):
+        raise StorageError(f"can't rename {source}: another program has it open")

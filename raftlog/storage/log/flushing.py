@@ -1,0 +1,233 @@
+"""How much of one log is on disk, and how the rest gets there."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+
+from raftlog.core.log.epochs import EpochCache
+from raftlog.environment import Clock, File
+from raftlog.ids import NO_UUID, Offset, TopicId
+from raftlog.storage.disk.handles import PartitionDirectory
+from raftlog.storage.log.producer_snapshots import ProducerSnapshots
+from raftlog.storage.segments.log_segments import LogSegments
+from raftlog.storage.segments.segment import Segment
+from raftlog.storage.side_files import checkpoints
+from raftlog.storage.side_files.file_damage import read_content, repaired
+
+
+class LogFlusher:
+    """Brings one log to disk: records, indexes, leader epochs, the topic id and the names of all files.
+
+    Every method that writes raises StorageError.
+    """
+
+    def __init__(
+        self,
+        directory: PartitionDirectory,
+        segments: LogSegments,
+        epochs: EpochCache,
+        snapshots: ProducerSnapshots,
+        *,
+        clock: Clock,
+        topic_id: TopicId,
+        recovery_point: Offset,
+        end_offset: Offset,
+    ) -> None:
+        """Assumes that everything up to `end_offset` is on disk. If not, call `assume_unsynced`."""
+        self.topic_id = topic_id
+        self.recovery_point = recovery_point  # All below is on disk: a start after a crash only checks what is above.
+        self.synced_offset = end_offset  # The records below are on disk, perhaps without their indexes.
+        self.flushed_ms = clock.monotonic_ms()
+        self.is_identity_synced = True  # partition.metadata, which has the log's topic id, is on disk.
+        # Writes the log directory's checkpoints after a log was cut at either end.
+        self.write_checkpoints: Callable[[], Awaitable[None]] | None = None
+        self.announced_ends: list[Offset] = []  # The log is about to be cut at these offsets.
+        self._cuts = self._cuts_synced = 0
+        self._directory = directory
+        self._segments = segments
+        self._epochs = epochs
+        self._snapshots = snapshots
+        self._clock = clock
+        self._written_epochs: object = epochs.entries()
+        self._new_epochs: str | None = None  # The temporary file that has them, before it is in its place.
+
+    @property
+    def promised_offset(self) -> Offset:
+        """The recovery point for the checkpoint. A start doubts a log that ends below it."""
+        if self.announced_ends:
+            return min(self.recovery_point, *self.announced_ends)
+        return self.recovery_point
+
+    def assume_unsynced(self) -> None:
+        """Sync all above the recovery point with the next flush: the files are new, or were read after a crash, perhaps from memory."""
+        if self.synced_offset > 0:
+            self._written_epochs = None
+        self.synced_offset = self.recovery_point
+        self.is_identity_synced = False
+        self._segments.are_names_synced = False
+
+    @property
+    def are_epochs_unknown(self) -> bool:
+        """True if the file of the leader epochs may be wrong. The next flush writes it."""
+        return self._written_epochs is None
+
+    def forget_epochs(self) -> None:
+        """Write the leader epochs with the next flush: their file gets other ones."""
+        self._written_epochs = None
+
+    async def flush(self, end_offset: Offset, *, on_missing: Callable[[Segment], object]) -> None:
+        """Bring all below the log's end to disk, then move the recovery point there.
+
+        The recovery point vouches for records and indexes, the epochs that begin in them, and the names of the files. It
+        stays where it is if segments were cut meanwhile.
+
+        After a cut, the directory's checkpoints come first. The old recovery point would vouch for records that are written in
+        the place of others, and an old log start may be below the first epoch.
+
+        A segment whose file is gone is damage to this log, and no failure of the disk.
+        """
+        segments, changes, active, cuts = self._segments, self._segments.changes, self._segments.active, self._cuts
+        epochs = self._epochs.entries()
+        if self.write_checkpoints is not None:
+            await self.write_checkpoints()
+        await self._snapshots.write()
+        for segment in self._unflushed(end_offset):
+            if segment.is_missing():
+                on_missing(segment)
+            else:
+                await segment.sync_all()
+        if changes != segments.changes:
+            return  # The log may have been deleted.
+        was_identity_synced = self.is_identity_synced
+        if not was_identity_synced:
+            await self._sync_identity_file()
+        if epochs != self._written_epochs:
+            path = self._directory.file(checkpoints.LEADER_EPOCHS)
+            await self._directory.files.replace_later(path, checkpoints.format_epochs(epochs, self.topic_id))  # It syncs the directory as well.
+            self._written_epochs = epochs
+        elif not (segments.are_names_synced and was_identity_synced):
+            await self._directory.sync_later()
+        if not was_identity_synced:
+            await self._directory.files.sync_directory_later(self._directory.parent)
+            self.is_identity_synced = True
+        if changes == segments.changes:
+            if active is segments.active:
+                segments.are_names_synced = True
+            self._cuts_synced = cuts
+            self.recovery_point = max(self.recovery_point, end_offset)
+            self._synced(max(self.synced_offset, end_offset))
+
+    async def write_all(self) -> None:
+        """Write everything that `flush` would bring to disk. Next sync the file system, call `replace_epochs`, and sync it again."""
+        await self._snapshots.write()
+        for segment in self._segments.ending_at(self.recovery_point):
+            segment.write_indexes()
+        if not self.is_identity_synced:
+            self.write_identity()
+        if self._epochs.entries() != self._written_epochs:
+            content = checkpoints.format_epochs(self._epochs.entries(), self.topic_id)
+            self._new_epochs = checkpoints.write_temporary(self._directory.files, self._directory.file(checkpoints.LEADER_EPOCHS), content)
+
+    def replace_epochs(self) -> None:
+        """Put the file with the leader epochs in its place, if `write_all` has written one."""
+        if self._new_epochs is not None:
+            self._directory.files.rename(self._new_epochs, self._directory.file(checkpoints.LEADER_EPOCHS))
+            self._new_epochs = None
+
+    def _unflushed(self, end_offset: Offset) -> Sequence[Segment]:
+        """The segment before the recovery point is among them: when it was sealed, its time index got one more entry."""
+        segments = self._segments.ending_at(self.recovery_point)
+        if self.recovery_point >= end_offset and not self.has_unsynced_cut:
+            return [segment for segment in segments if segment.has_unsynced_indexes]
+        return segments
+
+    def write_identity(self) -> None:
+        """Write partition.metadata again, and leave it to the caller to sync the file system."""
+        self._rewritten_identity().close()
+
+    async def sync_identity(self) -> None:
+        """Bring partition.metadata and its name to disk. The name of the log's directory is left to the caller."""
+        await self._sync_identity_file()
+        await self._directory.sync_later()
+
+    async def _sync_identity_file(self) -> None:
+        file = self._rewritten_identity()
+        try:
+            await file.sync_later()
+        finally:
+            file.close()
+
+    def _rewritten_identity(self) -> File:
+        """Open partition.metadata and write it again: its last sync may have failed, see `Segment.recover`."""
+        path = self._directory.file(checkpoints.PARTITION_METADATA)
+        self._restore_identity(path)
+        file = self._directory.files.open(path)
+        file.write_at(0, (file.read_at(0, file.size()),))
+        return file
+
+    def _restore_identity(self, path: str) -> None:
+        """Write partition.metadata from memory if it is missing or has a bad block."""
+        if self.topic_id == NO_UUID or self._segments.is_abandoned:
+            return
+        files = self._directory.files
+        problem = read_content(files, path).problem
+        if problem is not None:
+            content = checkpoints.format_partition_metadata(self.topic_id)
+            checkpoints.replace_unsynced(files, path, content)
+            repaired(path, problem)
+
+    async def sync_later(self, end_offset: Offset, *, on_missing: Callable[[Segment], object]) -> None:
+        """As `sync`, off the event loop. Nothing counts as synced if the log was cut meanwhile."""
+        segments, cuts, active = self._segments, self._cuts, self._segments.active
+        for segment in segments.from_offset(self.synced_offset):
+            if segment.is_missing():
+                on_missing(segment)
+            else:
+                await segment.sync_later()
+        if not segments.are_names_synced:
+            if not self.is_identity_synced:
+                await self.sync_identity()
+                await self._directory.files.sync_directory_later(self._directory.parent)
+                self.is_identity_synced = True
+            await self._directory.sync_later()
+            if active is segments.active:
+                segments.are_names_synced = True
+        if cuts == self._cuts:
+            self._synced(max(self.synced_offset, end_offset))
+
+    def sync(self, end_offset: Offset) -> None:
+        """Bring the records to disk, blocking, after a cut. The recovery point waits for `flush`."""
+        for segment in self._segments.from_offset(self.synced_offset):
+            segment.sync()
+        if not self._segments.are_names_synced:  # After a roll or a creation only.
+            self._sync_names()
+        self._cuts_synced = self._cuts
+        self._synced(end_offset)
+
+    def _sync_names(self) -> None:
+        files = self._directory.files
+        if not self.is_identity_synced:
+            file = self._rewritten_identity()
+            try:
+                file.sync()
+            finally:
+                file.close()
+            files.sync_directory(self._directory.parent)
+            self.is_identity_synced = True
+        self._directory.sync()
+        self._segments.are_names_synced = True
+
+    def _synced(self, offset: Offset) -> None:
+        self.synced_offset = offset
+        self.flushed_ms = self._clock.monotonic_ms()
+
+    def truncated(self, end_offset: Offset) -> None:
+        """The log ends earlier now. The next flush brings the cut to disk."""
+        self.recovery_point = min(self.recovery_point, end_offset)
+        self.synced_offset = min(self.synced_offset, self.recovery_point)
+        self._cuts += 1
+
+    @property
+    def has_unsynced_cut(self) -> bool:
+        """True if a power loss may bring back what was cut, in place of what is written there now."""
+        return self._cuts != self._cuts_synced

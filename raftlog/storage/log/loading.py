@@ -1,0 +1,721 @@
+"""Opening a log. After a clean shutdown, only its end and its small files are checked.
+
+After a crash, every batch of the segments above the recovery point is checked. The log is cut before the first bad one, and
+indexes, leader epochs and producers are rebuilt from the rest. The first of these segments is checked only behind its flush mark, if it has one.
+
+A crash explains only bad batches that were not on disk yet. Any other one is damage: the log is not cut there, and the segment is
+mended (see damage/mending.py).
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import AsyncGenerator, Generator
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Final, NamedTuple, NoReturn
+
+from msgspec import Struct
+from msgspec import field as msgspec_field
+
+from raftlog.core.log.epochs import EpochCache
+from raftlog.core.log.producers import ProducerStates
+from raftlog.environment import Clock
+from raftlog.errors import CorruptMessage, StorageError
+from raftlog.ids import NO_UUID, Offset, TopicId
+from raftlog.protocol.batches import HEADER_BYTES, MAGIC, BatchHeader, parse_header
+from raftlog.slices import in_slices
+from raftlog.storage.damage.epoch_scan import epochs_in
+from raftlog.storage.damage.inspection import ExpectedSegment, has_known_epoch
+from raftlog.storage.damage.mending import Mender
+from raftlog.storage.damage.ranges import DAMAGE_FILE, DAMAGED_SUFFIX, OFFSET_MAX, DamagedRange, LogDamage
+from raftlog.storage.disk.handles import PartitionDirectory
+from raftlog.storage.log.producer_snapshots import SNAPSHOT_SUFFIX, ProducerSnapshots
+from raftlog.storage.log.recovered_epochs import RecoveredEpochs
+from raftlog.storage.segments.interrupted_renames import has_swap_begun, undo_partial_deletions
+from raftlog.storage.segments.markers import end_marker
+from raftlog.storage.segments.scanning import Found, Scan
+from raftlog.storage.segments.segment import Segment
+from raftlog.storage.segments.segment_files import (
+    ABORTED_INDEX_SUFFIX,
+    CHECKSUMS_SUFFIX,
+    CLEANED,
+    DELETED,
+    INDEX_SUFFIX,
+    LOG_SUFFIX,
+    SUFFIXES,
+    SWAP,
+    TIME_INDEX_SUFFIX,
+    file_name,
+)
+from raftlog.storage.segments.stepwise_reads import run_cold
+from raftlog.storage.segments.stray_indexes import stray_indexes_in
+from raftlog.storage.side_files import checkpoints, flush_marks
+from raftlog.storage.side_files.checkpoints import LEADER_EPOCHS, RebuiltFile
+
+SEGMENTS_PER_SLICE: Final = 200  # Looked at in one turn of the event loop, 0.01 ms each.
+
+logger = logging.getLogger("raftlog.storage.loading")  # Operators set its level by this name.
+
+
+class Loaded(Struct):
+    """The content of a log that was opened."""
+
+    segments: list[Segment]  # Oldest first, at least one.
+    epochs: EpochCache
+    producers: ProducerStates
+    snapshots: ProducerSnapshots
+    log_start_offset: Offset
+    log_end_offset: Offset
+    recovery_point: Offset
+    earliest_offset: Offset = 0  # Below `log_start_offset` if the log may be tiered. See tiered.py.
+    damage: LogDamage = msgspec_field(default_factory=LogDamage)
+    are_epochs_rebuilt: bool = False
+    unconfirmed_epoch_starts: set[Offset] = msgspec_field(default_factory=set)
+
+
+class _Gap(NamedTuple):
+    """The offsets from `start_offset` on are missing before the batch at `position`."""
+
+    start_offset: Offset
+    position: int
+
+
+class Mended(Exception):
+    """A segment was changed after its first batches were replayed. Load the log again."""
+
+
+@dataclass(slots=True)
+class Loader:
+    """Opens one log. Use it once."""
+
+    directory: PartitionDirectory
+    clock: Clock
+    index_interval_bytes: int
+    recovery_point: Offset
+    log_start_offset: Offset
+    clean_shutdown: bool
+    high_watermark: Offset | None = None
+    cleaned_offset: Offset = 0  # No compaction is known to have come further.
+    is_taken_over: bool = False  # Apache Kafka or an earlier release has used the log last.
+    topic_id: TopicId = NO_UUID
+    is_synced_later: bool = False  # After a crash, the caller syncs the whole file system before the log is used.
+    segments: list[Segment] = field(default_factory=list)
+    epochs: EpochCache = field(default_factory=EpochCache)
+    stored_epochs: EpochCache = field(init=False)  # As they were before the recovery.
+    producers: ProducerStates = field(default_factory=ProducerStates)
+    snapshots: ProducerSnapshots = field(init=False)
+    cut_bytes: int = 0
+    damage: LogDamage = field(default_factory=LogDamage)
+    mended: set[Offset] = field(default_factory=set)  # The segments that have raised `Mended`, also in earlier attempts.
+    is_start_unknown: bool = False  # The checkpoint of the log starts is missing or damaged.
+    are_epochs_rebuilt: bool = False
+    recovered_offset: Offset = 0  # The end of the last batch that the recovery has read.
+    last_gap: _Gap | None = None  # Directly before that batch.
+    resumed: Segment | None = None  # This segment ends at its flush mark until it is recovered.
+
+    async def load(self) -> Loaded:
+        """Return the log's content, repaired if necessary. Raises Mended, and StorageError, which names the path."""
+        names = set(await self._finish_replacing())
+        await in_slices(self._find_files(names))
+        await self._remove_stray_segments()
+        if DAMAGE_FILE in names:
+            self.damage.load(self.directory)
+        if not self.segments:
+            self._begin_at(self.log_start_offset)
+        await self._read_epochs(names)
+        self.stored_epochs = EpochCache.from_text(self.epochs.to_text())
+        try:
+            return await self._load_segments(names)
+        except StorageError:
+            await self._mend_unreadable()
+            raise
+
+    async def _load_segments(self, names: set[str]) -> Loaded:
+        closed_offset = self.recovery_point if self.clean_shutdown else None
+        end_offset, first = await self._trusted(names)
+        await self._mend_flushed(first)
+        marked = None if self.clean_shutdown or first == len(self.segments) else self._resume(self.segments[first], names)
+        if marked is not None:
+            end_offset = marked.end_offset
+            self.resumed = self.segments[first]
+        if self.clean_shutdown:
+            self.snapshots.truncate(end_offset)
+        await self._restore_producers(end_offset)
+        if first < len(self.segments):
+            trusted_offset, end_offset = end_offset, await self._recover_from(first, names, marked)
+            self.snapshots.truncate(max(trusted_offset, self.recovery_point))
+        elif self.segments[-1].size_bytes >= flush_marks.AT_START_BYTES_MIN:
+            self._mark(self.segments[-1], names)
+        loaded = self._finish(end_offset, closed_offset=closed_offset)
+        if not self.clean_shutdown:
+            await self._replace_torn_checksums()
+        if not self.clean_shutdown and not self.is_synced_later:
+            await sync_recovered(self.segments[-1], self.directory)
+        return loaded
+
+    async def _replace_torn_checksums(self) -> None:
+        """Replace the checksum files that a crash has torn, or a clean start would report them.
+
+        Those of the active segment follow with its next flush.
+        """
+        for segment in self.segments[:-1]:
+            if segment.has_damaged_checksums:
+                await segment.sync_all()
+
+    def _mark(self, active: Segment, names: set[str]) -> None:
+        """After a clean stop, the whole segment is on disk."""
+        mark = active.flush_mark()
+        if mark is None:
+            return
+        if flush_marks.FLUSH_MARK not in names or flush_marks.read(self.directory) != mark:
+            flush_marks.write(self.directory, mark)
+        active.marked_bytes = mark.size_bytes
+
+    def _resume(self, segment: Segment, names: set[str]) -> BatchHeader | None:
+        """Let the segment end at the log's flush mark, and return its last batch. Return None if there is no mark that fits."""
+        mark = flush_marks.read(self.directory) if flush_marks.FLUSH_MARK in names else None
+        if mark is None or mark.end_offset > self.recovery_point:
+            return None
+        header = segment.header_at(mark)
+        if header is None or self.epochs.epoch_at(header.last_offset) != header.leader_epoch:
+            return None
+        return header if segment.resume(mark) else None
+
+    async def _finish_replacing(self) -> list[str]:
+        """Complete or undo a compaction that a crash has interrupted. Return the names of the files afterwards.
+
+        A `.swap` segment is complete and takes its place. As in Kafka, it does not count at or above a `.cleaned` file.
+        """
+        names = self.directory.names()
+        if not any(name.endswith((CLEANED, DELETED, SWAP)) for name in names):
+            return names
+        undo_partial_deletions(self.directory)
+        names = self.directory.names()
+        stages = {stage: [name for name in names if name.endswith(stage) and _base_of(name) >= 0] for stage in (CLEANED, DELETED, SWAP)}
+        usable_end = min((_base_of(name) for name in stages[CLEANED]), default=None)
+        logs = {_base_of(name) for name in stages[SWAP] if name.endswith(LOG_SUFFIX + SWAP)}
+        usable = {base for base in logs if usable_end is None or base < usable_end}
+        for name in (*stages[CLEANED], *stages[DELETED], *(name for name in stages[SWAP] if _base_of(name) not in usable)):
+            self.directory.remove(name)
+        for base_offset in sorted(usable):
+            await self._finish_swap(base_offset, names)
+        if stages[SWAP]:
+            self.directory.sync()
+        return self.directory.names()
+
+    async def _finish_swap(self, base_offset: Offset, names: list[str]) -> None:
+        """Put a `.swap` segment in the place of those that it covers."""
+        segment = self._segment(base_offset)
+        segment.stage = SWAP
+        segment.stat()
+        await segment.load_indexes()
+        end_offset, _ = await segment.load_tail()
+        logger.info("%s: completing a compaction: %s replaces offsets %d to %d", self.directory, segment.path(), base_offset, end_offset)
+        is_begun = has_swap_begun(self.directory, base_offset)
+        for name in names:
+            if is_begun and _base_of(name) == base_offset and not name.endswith(LOG_SUFFIX):
+                continue  # The file belongs to the new segment.
+            if name.endswith(LOG_SUFFIX) and _base_of(name) == base_offset and DAMAGE_FILE in names:
+                self._mender.keep(name)  # It was a repair.
+            elif name.endswith(SUFFIXES) and base_offset <= _base_of(name) < end_offset:
+                self.directory.remove(name)
+        segment.enter("")
+
+    def _find_files(self, names: set[str]) -> Generator[None]:
+        snapshots = []
+        for name in names:
+            if name.endswith(".tmp"):
+                self.directory.remove(name)
+            elif name.endswith(LOG_SUFFIX) and (stem := name.removesuffix(LOG_SUFFIX)).isdigit():
+                self.segments.append(self._segment(int(stem)))
+            elif name.endswith(SNAPSHOT_SUFFIX) and (stem := name.removesuffix(SNAPSHOT_SUFFIX)).isdigit():
+                snapshots.append(int(stem))
+        self.damage.kept_names = tuple(sorted(name for name in names if name.endswith(DAMAGED_SUFFIX)))
+        self.damage.stray_indexes = stray_indexes_in(names)
+        self.segments.sort(key=lambda segment: segment.base_offset)
+        for number, segment in enumerate(self.segments, 1):
+            segment.stat()
+            if file_name(segment.base_offset, CHECKSUMS_SUFFIX) in names:
+                self._read_checksums(segment)
+            if number % SEGMENTS_PER_SLICE == 0:
+                yield
+        self.snapshots = ProducerSnapshots(self.directory, snapshots)
+        self.snapshots.keep({segment.base_offset for segment in self.segments}, is_marked=flush_marks.FLUSH_MARK in names)
+
+    async def _remove_stray_segments(self) -> None:
+        """Remove empty segments that begin inside an earlier one, which would otherwise end there."""
+        previous: Segment | None = None
+        for segment in list(self.segments):
+            if segment.size_bytes:
+                previous = segment
+                continue
+            # The usual empty segment. If it is a stray after a crash, the recovery removes it.
+            is_new = segment is self.segments[-1] and segment.base_offset >= self.recovery_point
+            if previous is not None and not is_new and await self._reaches(previous, segment.base_offset):
+                logger.warning("%s is removed: it is empty, and %s has its offset", segment.path(), previous.path())
+                segment.remove()
+                self.segments.remove(segment)
+
+    async def _reaches(self, segment: Segment, offset: Offset) -> bool:
+        probe = self._segment(segment.base_offset)  # The segment itself must not keep indexes that were not checked yet.
+        try:
+            probe.stat()
+            await probe.load_indexes()
+            if not any(header.last_offset >= offset for header, _ in probe.batches_from(offset)):
+                return False
+            return await self._mender.reaches(probe, offset)  # No CRC covers that offset.
+        except (StorageError, CorruptMessage):
+            return False
+        finally:
+            probe.close()
+
+    def _read_checksums(self, segment: Segment) -> None:
+        try:
+            segment.load_checksums()
+        except (ValueError, StorageError) as error:
+            if self.clean_shutdown:  # A crash tears those that were not synced.
+                self._note_rebuilt(segment.path(CHECKSUMS_SUFFIX), error)
+
+    def _note_rebuilt(self, path: str, reason: object) -> None:
+        logger.warning("%s is built again: %s", path, reason)
+        self.damage.rebuilt += (RebuiltFile(path, str(reason)),)
+
+    @property
+    def _mender(self) -> Mender:
+        return Mender(self.directory, self.clock, self.damage, cleaned_offset=self.cleaned_offset)
+
+    def _segment(self, base_offset: Offset) -> Segment:
+        return Segment(self.directory, base_offset, index_interval_bytes=self.index_interval_bytes, now_ms=self.clock.wall_ms())
+
+    def _begin_at(self, offset: Offset) -> None:
+        self._segment(offset).remove()  # A lost segment may have left its indexes at this offset.
+        segment = self._segment(offset)
+        segment.create()
+        self.segments.append(segment)
+
+    async def _read_epochs(self, names: set[str]) -> None:
+        try:
+            if LEADER_EPOCHS in names:
+                parse = partial(checkpoints.parse_epochs, topic_id=self.topic_id)
+                self.epochs = checkpoints.read(self.directory.files, self.directory.file(LEADER_EPOCHS), parse)
+        except StorageError:
+            await self._rebuild_epochs("it can't be read, differs from its checksum, or is another topic's")
+            return
+        has_flushed_records = self.segments[0].size_bytes > 0 and self.recovery_point > max(self.segments[0].base_offset, self.log_start_offset)
+        if not len(self.epochs) and has_flushed_records:
+            await self._rebuild_epochs("it is missing or empty")
+        elif self.is_start_unknown:
+            self._take_start_from_epochs()
+
+    async def _rebuild_epochs(self, reason: str) -> None:
+        """Read the leader epochs from all batches."""
+        rebuilt = await epochs_in(self.directory.files, [segment.path() for segment in self.segments])
+        self._note_rebuilt(self.directory.file(LEADER_EPOCHS), reason)
+        self.epochs = rebuilt
+        self.stored_epochs = EpochCache.from_text(rebuilt.to_text())
+        self.are_epochs_rebuilt = True
+
+    def _take_start_from_epochs(self) -> None:
+        """Keep deleted records hidden: the first leader epoch begins at the log's start."""
+        first = self.segments[0]
+        if not len(self.epochs) or first.size_bytes < HEADER_BYTES:
+            return
+        start_offset = self.epochs.entries()[0][1]
+        if start_offset <= first.base_offset:
+            return
+        try:
+            header = parse_header(first.file.read_at(0, HEADER_BYTES))
+        except StorageError:
+            return  # In doubt, no record is hidden. A read or the scrub reports the bad block.
+        if header.leader_epoch >= 0 and header.base_offset < start_offset:
+            self.log_start_offset = start_offset
+
+    async def _trusted(self, names: set[str]) -> tuple[Offset, int]:
+        """Return where the trusted part of the log ends, and the index of the first segment that must be checked."""
+        first = await in_slices(self._first_to_recover(names))
+        if first < len(self.segments):
+            return self.segments[first].base_offset, first
+        end_offset, problem = await self._load_tail()
+        is_end_unexpected = self.recovery_point > 0 and end_offset != self.recovery_point
+        if (problem is not None or is_end_unexpected or not self._has_last_epoch()) and await self._mend(len(self.segments) - 1):
+            end_offset, problem = await self._load_tail()
+        if problem is None:
+            if not self._has_last_epoch():
+                await self._rebuild_epochs("it lacks the epoch of the last batch")
+            return end_offset, first
+        active = self.segments[-1]
+        self._note_rebuilt(active.path(INDEX_SUFFIX), problem)
+        return active.base_offset, first - 1
+
+    async def _load_tail(self) -> tuple[Offset, str | None]:
+        active = self.segments[-1]
+        try:
+            return await active.load_tail()
+        except StorageError as error:
+            return active.base_offset, str(error)
+
+    def _has_last_epoch(self) -> bool:
+        header = self.segments[-1].last_header()
+        return header is None or has_known_epoch(header, self.epochs)
+
+    # --- damage -------------------------------------------------------------------------------------------------------
+
+    @property
+    def _torn_offset(self) -> Offset:
+        """From here on, a crash explains a bad batch.
+
+        A power loss during a truncation can leave zeros below the recovery point, but not below the high watermark.
+        """
+        if self.clean_shutdown:
+            return OFFSET_MAX
+        return self.recovery_point if self.high_watermark is None else min(self.recovery_point, self.high_watermark)
+
+    @property
+    def _forgotten_offset(self) -> Offset:
+        """Below here, records are deleted, and nothing can correct a false epoch of theirs."""
+        return max(self.log_start_offset, self.stored_epochs.start_offset or 0)
+
+    @property
+    def _valid_gaps_end(self) -> Offset:
+        """Up to here, a gap may come from compaction, and no crash explains it.
+
+        Apache Kafka saves its recovery points once a minute, so they can be older than a compaction.
+        Its cleaner writes its checkpoint after a round, so its gaps can be anywhere.
+        """
+        return OFFSET_MAX if self.is_taken_over else max(self.recovery_point, self.cleaned_offset)
+
+    def _expected(self, place: int) -> ExpectedSegment:
+        segment = self.segments[place]
+        is_closed = place < len(self.segments) - 1
+        end_offset = self.segments[place + 1].base_offset if is_closed else self.recovery_point
+        return ExpectedSegment(
+            base_offset=segment.base_offset,
+            end_offset=end_offset,
+            size_bytes=self.directory.files.size(segment.path()),
+            # After a crash, the file has no epochs that begin above the recovery point.
+            epochs=self.stored_epochs.known_below(self._torn_offset),
+            is_closed=is_closed,
+            is_end_known=is_closed,
+        )
+
+    async def _mend(self, place: int) -> bool:
+        """Replace a segment if its batches are damaged. Return whether they were."""
+        segment, expected = self.segments[place], self._expected(place)
+        problem = await self._mender.problem_of(segment, expected)
+        if problem is not None:
+            self.segments[place] = await self._mender.mend(segment, expected, self.epochs, problem, torn_offset=self._torn_offset)
+        return problem is not None
+
+    async def _mend_flushed(self, first: int) -> None:
+        """Mend the segments that are read again although they were on disk, for example because an index is missing."""
+        for place in range(first, len(self.segments)):
+            is_closed = place < len(self.segments) - 1
+            if self.clean_shutdown or (is_closed and self.segments[place + 1].base_offset < self._torn_offset):
+                await self._mend(place)
+        if first < len(self.segments) and any(found.end_offset > self.segments[first].base_offset for found in self.damage.ranges):
+            self.damage.replay_from(self.segments[first].base_offset)
+
+    async def _mend_unreadable(self) -> None:
+        """Raise Mended if a segment has a bad block. That is damage to one log, and no failure of the whole disk."""
+        for place, segment in enumerate(self.segments):
+            if segment.base_offset not in self.mended and (problem := await self._mender.read_error_of(segment)):
+                await self._mend_and_begin_again(place, problem)
+
+    async def _mend_and_begin_again(self, place: int, problem: str) -> NoReturn:
+        segment = self.segments[place]
+        self.mended.add(segment.base_offset)
+        self.damage.replay_from(segment.base_offset)  # The next attempt reads the producers without the missing batches.
+        await self._mender.mend(segment, self._expected(place), self.stored_epochs, problem, torn_offset=self._torn_offset)
+        raise Mended
+
+    def _first_to_recover(self, names: set[str]) -> Generator[None, None, int]:
+        for place, segment in enumerate(self.segments):
+            if place % SEGMENTS_PER_SLICE == SEGMENTS_PER_SLICE - 1:
+                yield
+            is_active = place == len(self.segments) - 1
+            # A segment that ends at the recovery point may have got its last time index entry after the flush.
+            if not self.clean_shutdown and (is_active or self.segments[place + 1].base_offset >= self.recovery_point):
+                return place
+            stem = file_name(segment.base_offset, "")
+            if segment.size_bytes and not (stem + INDEX_SUFFIX in names and stem + TIME_INDEX_SUFFIX in names):
+                self._note_rebuilt(segment.path(INDEX_SUFFIX), "an index of the segment is missing")
+                return place
+            if stem + ABORTED_INDEX_SUFFIX in names or stem + CHECKSUMS_SUFFIX in names:
+                try:
+                    segment.load_aborted()
+                except (ValueError, StorageError) as error:
+                    # A crash explains a torn checksum file, so that is no sign of a bad disk.
+                    if self.clean_shutdown or not segment.has_damaged_checksums:
+                        self._note_rebuilt(segment.path(ABORTED_INDEX_SUFFIX), error)
+                    return place
+        return len(self.segments)
+
+    # --- producers ----------------------------------------------------------------------------------------------------
+
+    async def _restore_producers(self, end_offset: Offset) -> None:
+        """Read the producers as of `end_offset` from the newest snapshot and the trusted batches after it."""
+        self.producers, position = await in_slices(self.snapshots.read(now_ms=self.clock.expiry_ms(), offset_max=end_offset))
+        if position < end_offset:
+            async for found in self._batches(position, end_offset):
+                self._add_producers(found)
+
+    async def _batches(self, start_offset: Offset, end_offset: Offset) -> AsyncGenerator[list[Found]]:
+        """Yield the trusted batches from `start_offset` to the end of the last segment that begins before `end_offset`."""
+        for place, segment in enumerate(self.segments):
+            if segment.base_offset >= end_offset or start_offset >= end_offset:
+                break
+            if place + 1 < len(self.segments) and self.segments[place + 1].base_offset <= start_offset:
+                continue
+            await segment.load_indexes()
+            scan = Scan(await run_cold(segment, segment.start_for(start_offset)), segment.size_bytes, crc=True)
+            intact_offset = segment.base_offset
+            async for found in segment.chunks(scan):
+                intact_offset = found[-1][1].end_offset if found else intact_offset
+                yield [item for item in found if item[1].base_offset >= start_offset]
+            if scan.problem is not None:
+                self._suspect(place, intact_offset, scan.problem)
+            elif segment is not self.segments[-1] and segment is not self.resumed:
+                self._suspect_early_end(place, intact_offset)
+
+    def _suspect_early_end(self, place: int, end_offset: Offset) -> None:
+        """Suspect a closed segment if its batches end at `end_offset` without a reason."""
+        next_offset = self.segments[place + 1].base_offset
+        problem = self.segments[place].end_problem(end_offset=end_offset, next_offset=next_offset)
+        if problem is not None:
+            self._suspect(place, end_offset, problem)
+            self.segments[place].note_lost_end(self.segments[place + 1])
+
+    def _suspect(self, place: int, offset: Offset, problem: str) -> None:
+        """Leave a segment from `offset` on to the repair, which also reads its producers again."""
+        base_offset = self.segments[place].base_offset
+        end_offset = self.segments[place + 1].base_offset if place + 1 < len(self.segments) else OFFSET_MAX
+        start_offset = offset if base_offset <= offset < end_offset else base_offset  # No CRC covers an offset.
+        self.damage.add(DamagedRange(start_offset=start_offset, end_offset=end_offset, reason=problem))
+        self.damage.replay_from(base_offset)
+
+    def _add_producers(self, found: list[Found], *, recovered: Segment | None = None) -> None:
+        """Replay batches. Aborted transactions are added to the index of a `recovered` segment. The others have theirs."""
+        now_ms = self.clock.expiry_ms()
+        for _, header, batch in found:
+            if header.producer_id >= 0:
+                aborted = self.producers.update(header, base_offset=header.base_offset, now_ms=now_ms, marker=end_marker(header, batch))
+                if aborted is not None and recovered is not None:
+                    recovered.aborted.append(aborted)
+
+    # --- recovery -----------------------------------------------------------------------------------------------------
+
+    async def _recover_from(self, first: int, names: set[str], marked: BatchHeader | None) -> Offset:
+        """Check the segments from `first` on, cut the log before the first bad batch, and return its end offset.
+
+        `marked` is the last batch of the first of them that is trusted.
+        """
+        end_offset = self.segments[first].base_offset
+        epochs = RecoveredEpochs(
+            self.epochs,
+            stored=self.stored_epochs,
+            start_offset=end_offset if marked is None else marked.end_offset,
+            recovery_point=self.recovery_point,
+            torn_offset=self._torn_offset,
+        )
+        for place in range(first, len(self.segments)):
+            segment = self.segments[place]
+            # A gap means that the crash has lost a segment, unless Kafka's compaction has left it.
+            is_after_loss = segment.base_offset > max(end_offset, self._valid_gaps_end) and not self.clean_shutdown
+            if segment.base_offset < end_offset or is_after_loss:
+                self._cut(place, f"{segment.path()} does not begin where the segment before it ends", offset=end_offset)
+                break
+            if place > first:
+                self._suspect_early_end(place - 1, end_offset)
+            behind = marked if place == first else None
+            if behind is None and (aborted := file_name(segment.base_offset, ABORTED_INDEX_SUFFIX)) in names:
+                self.directory.remove(aborted)
+            self.recovered_offset = segment.base_offset if behind is None else behind.end_offset
+            self.last_gap = None
+            problem = await segment.recover(
+                partial(self._recovered, segment, epochs),
+                behind=behind,
+                forgotten_offset=self._forgotten_offset,
+            )
+            last_offset = segment.last_offset
+            end_offset = segment.base_offset if last_offset is None else last_offset + 1
+            self._drop_outdated_layout(place, end_offset)
+            if problem is not None:
+                await self._before_cut(place, end_offset)
+            await self._check_last_offset(place)
+            await self._check_last_epoch(place)
+            if problem is not None:
+                self.cut_bytes += segment.file.size() - segment.size_bytes
+                segment.file.truncate(segment.size_bytes)
+                segment.file.sync()
+                self._cut(place + 1, problem, offset=end_offset)
+                break
+            if place < len(self.segments) - 1:
+                segment.seal()
+                if self.segments[place + 1].base_offset < self.recovery_point or self.clean_shutdown:
+                    await segment.sync_all()  # An index was missing. The next flush begins at the recovery point.
+                else:
+                    segment.write_indexes()
+        epochs.finish(end_offset)
+        self.recovery_point = min(self.recovery_point, end_offset)
+        return end_offset
+
+    def _drop_outdated_layout(self, place: int, end_offset: Offset) -> None:
+        """Drop a layout from before a truncation. The crash has lost the newer one.
+
+        It stays if it shows that a flushed segment has lost its end. In a compacted log, nothing
+        else tells that from a gap.
+        """
+        segment = self.segments[place]
+        layout = segment.layout
+        if layout is None or layout.size_bytes == segment.size_bytes:
+            return
+        is_last = place == len(self.segments) - 1
+        is_followed = not is_last and self.segments[place + 1].base_offset == layout.end_offset
+        is_shorter = segment.size_bytes < layout.size_bytes and end_offset < layout.end_offset
+        if not (is_followed and is_shorter and layout.end_offset <= self._valid_gaps_end):
+            segment.layout = None
+
+    async def _before_cut(self, place: int, end_offset: Offset) -> None:
+        """Save what is intact behind the first bad batch, at `end_offset`. Raises Mended if no crash explains that batch."""
+        segment = self.segments[place]
+        expected = self._expected(place)
+        may_mend = segment.base_offset not in self.mended
+        if may_mend and (end_offset < self._torn_offset or await self._mender.has_false_offset(segment, expected)):
+            problem = await self._mender.problem_of(segment, expected)
+            if problem is not None:
+                await self._mend_and_begin_again(place, problem)
+        last = segment.last_header()
+        if may_mend and last is not None and self._is_epoch_contradicted(segment, last):
+            logger.warning("%s: cut at offset %d: the next batch has a lower epoch", self.directory, last.base_offset)
+            await self._cut_and_begin_again(place, segment.size_bytes - last.size_bytes)
+        await self._mender.keep_tail(segment, expected)
+
+    def _is_epoch_contradicted(self, segment: Segment, last: BatchHeader) -> bool:
+        """True if only `last` vouches for its epoch, and the batch that follows it has a lower one.
+
+        Either of the two may be damaged. With a false epoch, this log would win an election against
+        longer ones.
+        """
+        if self.clean_shutdown:
+            return False
+        entry = (last.leader_epoch, last.base_offset)
+        if entry not in self.epochs.entries() or entry in self.stored_epochs.entries():
+            return False
+        rest = segment.file.read_at(segment.size_bytes, HEADER_BYTES)
+        if len(rest) < HEADER_BYTES:
+            return False
+        following = parse_header(rest)
+        is_next = following.magic == MAGIC and following.base_offset == last.end_offset  # Zeros are not.
+        return is_next and following.leader_epoch < last.leader_epoch
+
+    async def _cut_and_begin_again(self, place: int, position: int) -> NoReturn:
+        """Cut a segment before an intact batch that can't be believed, and keep its bytes aside."""
+        segment = self.segments[place]
+        segment.size_bytes = position
+        await self._mender.keep_tail(segment, self._expected(place))
+        segment.file.truncate(position)
+        segment.file.sync()
+        self.mended.add(segment.base_offset)
+        raise Mended
+
+    async def _check_last_offset(self, place: int) -> None:
+        """Raise Mended if the last batch of a recovered segment follows a gap, and nothing vouches for its offset.
+
+        No CRC covers that offset, and the log would continue from it. A true gap is in a compacted
+        log that this replica was copying, so it can fetch the batch again.
+        """
+        segment, gap = self.segments[place], self.last_gap
+        if gap is None or self.clean_shutdown or segment.base_offset in self.mended:
+            return
+        expected = self._expected(place)
+        if expected.end_offset == self.recovered_offset:
+            return
+        problem = await self._mender.problem_of(segment, expected)
+        if problem is not None and (expected.is_closed or gap.start_offset < self.recovery_point):
+            await self._mend_and_begin_again(place, problem)
+        vouched_offset = self._valid_gaps_end if expected.is_closed else self.recovery_point
+        if self.recovered_offset <= vouched_offset:
+            return
+
+        logger.warning("%s: cut at offset %d: the last batch follows a gap", self.directory, gap.start_offset)
+        await self._cut_and_begin_again(place, gap.position)
+
+    async def _check_last_epoch(self, place: int) -> None:
+        """Raise Mended if the last batch was on disk with another epoch. No later batch contradicts it."""
+        segment = self.segments[place]
+        last = segment.last_header()
+        if last is None or self.clean_shutdown or segment.base_offset in self.mended:
+            return
+        if last.end_offset <= self._torn_offset and not has_known_epoch(last, self.stored_epochs):
+            problem = await self._mender.problem_of(segment, self._expected(place))
+            if problem is not None:
+                await self._mend_and_begin_again(place, problem)
+
+    def _recovered(self, segment: Segment, epochs: RecoveredEpochs, found: list[Found]) -> None:
+        for position, header, _ in found:
+            has_gap = header.base_offset > self.recovered_offset
+            self.last_gap = _Gap(self.recovered_offset, position) if has_gap else None
+            self.recovered_offset = header.end_offset
+            epochs.add(header)
+        self._add_producers(found, recovered=segment)
+
+    def _cut(self, place: int, problem: str, *, offset: Offset | None = None) -> None:
+        """Remove the segments from `place` on, and log how much was lost."""
+        for segment in self.segments[place:]:
+            self.cut_bytes += segment.size_bytes
+            segment.remove()
+        del self.segments[place:]
+        logger.warning("%s: cut %d bytes at offset %s: %s", self.directory, self.cut_bytes, offset, problem)
+
+    def _finish(self, end_offset: Offset, *, closed_offset: Offset | None) -> Loaded:
+        """`closed_offset` is where the log ended at a clean stop, or None after a crash."""
+        if self.log_start_offset > end_offset == closed_offset:
+            # The log ends where it was closed. So the start is wrong, perhaps that of a former topic.
+            logger.warning("%s: the stored start offset %d is above the log's end, and is ignored", self.directory, self.log_start_offset)
+            self.log_start_offset = self.segments[0].base_offset
+        start_offset = max(self.log_start_offset, self.segments[0].base_offset)
+        if start_offset > end_offset:
+            logger.warning("%s: the log ends at %d, below its start offset %d; it is emptied", self.directory, end_offset, start_offset)
+            for segment in self.segments:
+                segment.remove()
+            self.segments.clear()
+            self._begin_at(start_offset)
+            self.producers.clear()
+            self.snapshots.truncate(-1)
+            end_offset = start_offset
+        self.epochs.truncate_from_end(end_offset)
+        self.epochs.truncate_from_start(self.log_start_offset)
+        recovery_point = end_offset if self.clean_shutdown else min(self.recovery_point, end_offset)
+        self.damage.keep_within(range(start_offset, end_offset))
+        return Loaded(
+            segments=self.segments,
+            epochs=self.epochs,
+            producers=self.producers,
+            snapshots=self.snapshots,
+            log_start_offset=start_offset,
+            log_end_offset=end_offset,
+            recovery_point=recovery_point,
+            earliest_offset=self.log_start_offset,
+            damage=self.damage,
+            are_epochs_rebuilt=self.are_epochs_rebuilt,
+            unconfirmed_epoch_starts=self._unconfirmed_epoch_starts(),
+        )
+
+    def _unconfirmed_epoch_starts(self) -> set[Offset]:
+        """Return the offsets at which only the batches say that one epoch follows another."""
+        stored = set(self.stored_epochs.entries())
+        later = self.epochs.entries()[1:]
+        return {start for epoch, start in later if (epoch, start) not in stored}
+
+
+async def sync_recovered(active: Segment, directory: PartitionDirectory) -> None:
+    """A log may have been cut just before the crash, or by its recovery. A power loss must not undo this below newer records."""
+    await active.file.sync_later()
+    await directory.sync_later()
+
+
+def _base_of(name: str) -> Offset:
+    """Return the base offset in the name of a segment's file, or -1."""
+    stem = name.partition(".")[0]
+    return int(stem) if stem.isdigit() else -1

@@ -1,0 +1,289 @@
+"""The log of one partition, from its creation or opening to its close, and how it gets to disk.
+
+Start here. A log is made of parts with one task each: `segments` (LogSegments), `epochs`, `producers`, their snapshots, and
+`flusher` (LogFlusher), which knows what is on disk. Its other methods are in appending.py, reading.py, removal.py, tiered.py,
+log_checks.py and rebuilding.py.
+
+Appends, reads from the page cache and truncations are synchronous and run on the event loop, so they are never interleaved.
+What may wait for the disk is a coroutine.
+"""
+
+from __future__ import annotations
+
+import logging
+from functools import partial
+
+from raftlog.config.topic import TopicConfig
+from raftlog.core.log.epochs import EpochCache
+from raftlog.core.log.producers import ProducerStates
+from raftlog.environment import Clock
+from raftlog.errors import KafkaStorageError, StorageError
+from raftlog.ids import NO_UUID, Offset, TopicId, TopicPartition
+from raftlog.storage.disk.handles import PartitionDirectory
+from raftlog.storage.log.appending import LogAppends
+from raftlog.storage.log.loading import Loaded, Loader, Mended
+from raftlog.storage.log.log_identity import LogIdentity, identify
+from raftlog.storage.log.producer_snapshots import ProducerSnapshots
+from raftlog.storage.log.rebuilding import LogRebuilds
+from raftlog.storage.log.tiered import TieredLog
+from raftlog.storage.segments.segment import Segment
+from raftlog.storage.side_files import checkpoints, flush_marks
+from raftlog.storage.side_files.checkpoints import RebuiltFile
+
+logger = logging.getLogger("raftlog.storage.log")  # Operators set its level by this name.
+
+
+class Log(LogAppends, LogRebuilds, TieredLog):
+    """One partition's log. Open one with `Log.open`, make a new one with `Log.create`."""
+
+    # --- opening and closing ------------------------------------------------------------------------------------------
+
+    @classmethod
+    def create(
+        cls,
+        directory: PartitionDirectory,
+        *,
+        topic_partition: TopicPartition,
+        topic_id: TopicId,
+        config: TopicConfig,
+        clock: Clock,
+    ) -> Log:
+        """Return a new, empty log and create its directory. Raises StorageError.
+
+        Nothing is synced: after a power loss the metadata log tells again which partitions there are.
+        """
+        directory.files.make_directory(directory.path)
+        checkpoints.replace_unsynced(directory.files, directory.file(checkpoints.PARTITION_METADATA), checkpoints.format_partition_metadata(topic_id))
+        segment = Segment(directory, 0, index_interval_bytes=config.index_interval_bytes, now_ms=clock.wall_ms())
+        segment.create(config.segment_bytes if config.preallocate else 0)
+        loaded = Loaded([segment], EpochCache(), ProducerStates(), ProducerSnapshots(directory), 0, 0, 0)
+        log = cls(directory, loaded, topic_partition=topic_partition, topic_id=topic_id, config=config, clock=clock)
+        log.flusher.assume_unsynced()
+        return log
+
+    @classmethod
+    async def open(
+        cls,
+        directory: PartitionDirectory,
+        *,
+        topic_partition: TopicPartition,
+        config: TopicConfig,
+        clock: Clock,
+        recovery_point: Offset = 0,
+        log_start_offset: Offset = 0,
+        clean_shutdown: bool = False,
+        high_watermark: Offset | None = None,
+        cleaned_offset: Offset = 0,
+        is_taken_over: bool = False,
+        is_synced_later: bool = False,
+        is_start_unknown: bool = False,
+        identity: LogIdentity | None = None,
+    ) -> Log:
+        """Return the log in `directory`, checked above `recovery_point` unless the shutdown was clean. Raises StorageError.
+
+        The topic id is zero if no file has it. See `Loader` for `is_synced_later` and `is_start_unknown`.
+        """
+        topic_id, stated_id = identity or identify(directory, clean_shutdown=clean_shutdown)
+        loader = partial(
+            Loader,
+            directory,
+            clock,
+            index_interval_bytes=config.index_interval_bytes,
+            recovery_point=recovery_point,
+            log_start_offset=log_start_offset,
+            clean_shutdown=clean_shutdown,
+            high_watermark=high_watermark,
+            cleaned_offset=cleaned_offset,
+            is_taken_over=is_taken_over,
+            is_synced_later=is_synced_later,
+            is_start_unknown=is_start_unknown,
+            topic_id=topic_id,
+            mended=set(),
+        )
+        loaded = None
+        while loaded is None:  # Each segment is mended at most once.
+            try:
+                loaded = await loader().load()
+            except Mended:
+                directory.handles.close_in(directory.path)
+        log = cls(directory, loaded, topic_partition=topic_partition, topic_id=topic_id, config=config, clock=clock)
+        if loaded.are_epochs_rebuilt:
+            log.flusher.forget_epochs()
+        if not clean_shutdown:
+            log.flusher.assume_unsynced()
+            log.flusher.is_identity_synced = topic_id.int == 0  # Then there is no partition.metadata to sync.
+        if stated_id == NO_UUID and topic_id != NO_UUID:
+            log.restore_topic_id(topic_id)
+        elif stated_id != topic_id:
+            log.overruled_topic_id = stated_id
+        return log
+
+    def set_topic_id(self, topic_id: TopicId) -> None:
+        """Write the topic id, which was lost in a crash or damaged. Raises StorageError."""
+        if topic_id != self.topic_id and len(self.epochs):
+            self.flusher.forget_epochs()  # Their file names the id.
+        self.topic_id = self.flusher.topic_id = topic_id
+        self.overruled_topic_id = NO_UUID
+        self.write_topic_id()
+
+    def restore_topic_id(self, topic_id: TopicId) -> None:
+        """As `set_topic_id`, and report the file as damaged."""
+        path = self._directory.file(checkpoints.PARTITION_METADATA)
+        logger.warning("%s is missing or damaged, and is written again", path)
+        self.set_topic_id(topic_id)
+        self.damage.rebuilt += (RebuiltFile(path, "it did not have the id of the topic"),)
+
+    async def close(self) -> None:
+        """Flush, write a producer snapshot and close: the next start need not check this log. Raises KafkaStorageError."""
+        if self._failure is None:
+            try:
+                self.segments.active.seal()
+                self.segments.active.write_indexes()
+            except StorageError as error:
+                raise KafkaStorageError(str(error)) from error
+            self._snapshots.begin(self.producers, self.log_end_offset)
+            await self.flush()
+        self.refuse_appends("it is closed")
+        self.segments.close()
+
+    async def write_all(self) -> bool:
+        """Write everything that `close` would bring to disk, and take no more records. Raises KafkaStorageError.
+
+        Return False, and write nothing, if the log has failed or is closed. closing.py shows what comes next.
+        """
+        if self._failure is not None:
+            return False
+        self.refuse_appends("it is closed")
+        self._snapshots.begin(self.producers, self.log_end_offset)
+        try:
+            self.segments.active.seal()
+            await self.flusher.write_all()
+        except StorageError as error:
+            raise KafkaStorageError(str(error)) from error
+        return True
+
+    def close_synced(self) -> None:
+        """Close a log that is on disk as a whole."""
+        self.flusher.recovery_point = self.log_end_offset
+        self.segments.close()
+
+    def abandon(self) -> None:
+        """Close the files without writing anything: the log is deleted, or the process crashes in a simulation."""
+        self._snapshots.abandon()
+        self.segments.abandon()
+        self.refuse_appends("it is closed")
+
+    def moved(self, path: str) -> None:
+        """The directory was renamed. The next sync also brings its new name to disk."""
+        self._directory.path = path
+        self.segments.are_names_synced = self.flusher.is_identity_synced = False
+
+    def take_over(self, former: Log) -> None:
+        """Take the state of a log with the same records, which this one replaces. Some of it is not in the records any more."""
+        assert (self.log_start_offset, self.log_end_offset) == (former.log_start_offset, former.log_end_offset)
+        self.earliest_offset = former.earliest_offset
+        self.epochs.clear()
+        for epoch, start_offset in former.epochs.entries():
+            self.epochs.assign(epoch, start_offset)
+        self.unconfirmed_epoch_starts = former.unconfirmed_epoch_starts
+        self.producers = former.producers
+        self.purge_count = former.purge_count
+        self.compaction_limit = former.compaction_limit
+        self._snapshots.begin(self.producers, self.log_end_offset)
+
+    # --- flushing -----------------------------------------------------------------------------------------------------
+
+    async def flush(self) -> None:
+        """Bring everything appended so far to disk and move the recovery point there. Raises KafkaStorageError."""
+        async with self._flushing:
+            if self.segments.is_abandoned:
+                return
+            if self.failed:  # A second fsync would succeed without saving what the first one has lost.
+                raise KafkaStorageError(self._failure)
+            try:
+                await self.flusher.flush(self.log_end_offset, on_missing=self._suspect_missing)
+            except StorageError as error:
+                if not self.segments.is_abandoned:  # Else the files may be gone, and nobody relies on them.
+                    raise self._fail(error) from error
+
+    async def flush_completely(self) -> None:
+        """Repeat `flush`, which gives up if segments are removed or replaced meanwhile."""
+        changes = None
+        while changes != self.segments.changes:
+            changes = self.segments.changes
+            await self.flush()
+
+    def _suspect_missing(self, segment: Segment) -> None:
+        self.suspect(segment.base_offset, f"{segment.path()} is missing", is_confirmed=True)
+
+    def _leave_missing_segment(self) -> bool:
+        """One lost file is damage to this log, and no failure of the disk. Raises KafkaStorageError."""
+        segment = self.segments.active
+        try:
+            if not segment.is_missing():
+                return False
+            if self.offsets_of(segment):
+                self._suspect_missing(segment)
+                self.roll()
+            else:
+                logger.warning("%s is missing, and is created again. It had no records", segment.path())
+                segment.create()
+                self.segments.are_names_synced = False
+        except StorageError:
+            return False  # The caller reports the error of its write.
+        return True
+
+    @property
+    def is_mark_due(self) -> bool:
+        """True if a start after a crash would have much to check."""
+        return self.segments.active.size_bytes - self.segments.active.marked_bytes >= flush_marks.GROWTH_BYTES_MIN
+
+    async def flush_and_mark(self) -> None:
+        """Flush, and note that a start after a crash need not check these records. See flush_marks.py. Raises KafkaStorageError."""
+        if self._failure is None and self._snapshots.is_begun:
+            await self.flush()  # Otherwise the mark's producer snapshot would take the place of that of a roll.
+        if self._failure is not None or self._snapshots.is_begun:
+            return
+        active, changes = self.segments.active, self.segments.changes
+        try:
+            active.write_indexes()
+            mark = active.flush_mark()
+            self._snapshots.begin(self.producers, self.log_end_offset)
+            await self.flush()
+            if mark is not None and changes == self.segments.changes and self._failure is None:
+                flush_marks.write(self._directory, mark)
+                active.marked_bytes = mark.size_bytes
+                self._snapshots.keep(self.segments.bases, is_marked=True)
+        except StorageError as error:
+            raise self._fail(error) from error
+
+    @property
+    def is_settled(self) -> bool:
+        """True if all records may be acknowledged: fewer than `flush.messages` are not on disk."""
+        return self.log_end_offset - self.flusher.synced_offset < self.config.flush_messages
+
+    @property
+    def settled_offset(self) -> Offset:
+        """The end of the records that may be acknowledged."""
+        return self.log_end_offset if self.is_settled else self.flusher.synced_offset
+
+    async def sync_later(self) -> bool:
+        """Bring the records that are there now to disk, off the event loop. Return False if the log is closed. Raises KafkaStorageError."""
+        if self._failure is not None:
+            return False
+        try:
+            await self.flusher.sync_later(self.log_end_offset, on_missing=self._suspect_missing)
+        except StorageError as error:
+            if self.segments.is_abandoned:
+                return False
+            raise self._fail(error) from error
+        return True
+
+    async def settle(self) -> None:
+        """Sync until all records may be acknowledged, or the log is closed. Raises KafkaStorageError."""
+        while not self.is_settled and await self.sync_later():
+            pass
+
+    def is_flush_due(self, now_ms: int) -> bool:
+        """Return whether records have waited for `flush.ms` to be brought to disk. `now_ms` is monotonic."""
+        return self.flusher.synced_offset < self.log_end_offset and now_ms - self.flusher.flushed_ms >= self.config.flush_ms

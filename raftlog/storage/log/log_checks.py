@@ -1,0 +1,286 @@
+"""The methods of a log that check its stored bytes, and close damaged ones to readers.
+
+A read that meets something wrong only suspects it: the whole segment is closed at once. The repair
+then inspects the segment, and opens what is intact. So a false alarm costs a moment, and no data.
+"""
+
+from __future__ import annotations
+
+import logging
+from contextlib import closing, suppress
+from typing import Final
+
+from raftlog.environment import Buffer
+from raftlog.errors import (
+    ApiError,
+    CorruptMessage,
+    KafkaStorageError,
+    RecordsDamaged,
+    StorageError,
+    UnsupportedForMessageFormat,
+)
+from raftlog.ids import Offset
+from raftlog.protocol.batches import parse_header
+from raftlog.slices import in_slices
+from raftlog.storage.damage.batch_checks import BatchCheck
+from raftlog.storage.damage.inspection import (
+    FULL_SPEED,
+    ExpectedSegment,
+    Inspection,
+    Pace,
+    SegmentIndexes,
+    inspect,
+)
+from raftlog.storage.damage.ranges import DamagedRange
+from raftlog.storage.log.log_state import LogState
+from raftlog.storage.segments.indexes import OffsetIndex, TimeIndex
+from raftlog.storage.segments.log_segments import EndsEarly
+from raftlog.storage.segments.scanning import Scan
+from raftlog.storage.segments.segment import Segment
+from raftlog.storage.segments.segment_checksums import Layout
+from raftlog.storage.segments.segment_files import INDEX_SUFFIX, TIME_INDEX_SUFFIX
+from raftlog.storage.segments.segment_reader import SegmentReader
+from raftlog.storage.segments.stepwise_reads import run_blocking
+
+GAPS_TRUSTED_MS: Final = 60_000  # After an inspection. A reader needs one for each segment, not for each read.
+
+logger = logging.getLogger("raftlog.storage.log_checks")  # Operators set its level by this name.
+
+
+class LogChecks(LogState):
+    """Checks batches that were read, and whole segments."""
+
+    def suspect(self, offset: Offset, reason: str, *, is_confirmed: bool = False) -> ApiError:
+        """Close the segment with this offset until it is inspected. Return the error for the reader."""
+        segment = self.segments.holding(offset)
+        offsets = self.offsets_of(segment)
+        if self.segments.is_abandoned or not offsets:
+            return KafkaStorageError(f"{segment.path()} can't be read: {reason}")  # There is nothing to repair.
+        if not self.damage.covers(offsets):
+            logger.log(
+                logging.ERROR if is_confirmed else logging.WARNING,
+                "%s is closed to readers until it is checked and repaired: %s",
+                segment.path(),
+                reason,
+            )
+            self.damage.add(DamagedRange(start_offset=offsets.start, end_offset=offsets.stop, reason=reason, is_confirmed=is_confirmed))
+            self.damage.has_no_copy = False
+            self.on_damage(self.topic_partition)
+        return self.damage.error_for(offsets, reason, self.topic_partition)
+
+    def offsets_of(self, segment: Segment) -> range:
+        return range(segment.base_offset, self.segments.end_of(segment, self.log_end_offset))
+
+    # --- batches that were read ---
+
+    async def check(
+        self,
+        batches: Buffer,
+        *,
+        start_offset: Offset,
+        end_offset: Offset,
+        checks_gaps: bool = True,
+    ) -> None:
+        """Check the result of a read of this range, before anything acts on it.
+
+        Raises RecordsDamaged, KafkaStorageError. If segments have changed since the read began, bad
+        batches may raise nothing. So compare `segments.changes`, and read again as `read_checked` does.
+
+        A gap needs an inspection of its whole segment. Without `checks_gaps`, gaps pass.
+        """
+        changes = self.segments.changes
+        check = BatchCheck(batches, start_offset, self.epochs)
+        try:
+            await in_slices(check.in_slices())
+            if not checks_gaps:
+                return
+            has_gaps = check.has_gaps or not await self._is_end_confirmed(check, end_offset)
+        except (CorruptMessage, UnsupportedForMessageFormat) as error:
+            if changes == self.segments.changes:
+                raise self.suspect(start_offset, str(error)) from None
+            return
+        is_nothing_found = not len(batches) and start_offset < min(end_offset, self.log_end_offset)
+        if not has_gaps and not is_nothing_found:
+            return
+        # A gap comes from compaction or from damage. Only the whole segment can tell which.
+        segment = self.segments.holding(start_offset)
+        next_offset = self.offsets_of(segment).stop
+        await self._require_valid_gaps(segment)
+        if len(batches) and parse_header(batches).base_offset >= next_offset:
+            await self._require_valid_gaps(self.segments.holding(next_offset))
+
+    def check_at_once(
+        self,
+        batches: Buffer,
+        start_offset: Offset,
+        *,
+        count_max: int,
+        checks_gaps: bool = True,
+    ) -> int | None:
+        """Return the number of batches if they are intact. Return None if only `check` can tell."""
+        check = BatchCheck(batches, start_offset, self.epochs)
+        try:
+            check.advance(count_max)
+        except (CorruptMessage, UnsupportedForMessageFormat):
+            return None
+        if not check.is_done or (checks_gaps and (check.has_gaps or check.needs_next_batch)):
+            return None
+        return check.count
+
+    async def _is_end_confirmed(self, check: BatchCheck, end_offset: Offset) -> bool:
+        """Return False if the batches should be followed by another one, and it begins elsewhere."""
+        offset = check.next_offset
+        if not check.needs_next_batch or offset in (end_offset, self.log_end_offset):
+            return True
+        try:
+            following = await self.segments.read_cold(offset, 1, None, True)
+            return len(following) > 0 and parse_header(following).base_offset == offset
+        except (EndsEarly, StorageError, CorruptMessage):
+            return False
+
+    async def _require_valid_gaps(self, segment: Segment) -> None:
+        checked_ms = segment.gaps_checked_ms
+        if checked_ms is None or self._clock.monotonic_ms() - checked_ms > GAPS_TRUSTED_MS:
+            await self.require_intact(segment)
+
+    def check_cut(self, offset: Offset) -> None:
+        """Check the few batches in which a cut at `offset` finds its place. Raises RecordsDamaged, KafkaStorageError. May block.
+
+        Otherwise the log would be cut at the damage, and would lose committed records while it is in sync.
+        """
+        segment = self.segments.holding(offset)
+        if not segment.base_offset < offset < self.log_end_offset:
+            return
+        try:
+            scan = Scan(run_blocking(segment, segment.start_for(offset - 1)), segment.size_bytes, crc=True)
+            while (wanted := scan.wanted()) is not None:
+                if any(header.end_offset >= offset for _, header, _ in scan.feed(segment.file.read_at(*wanted))):
+                    return
+        except StorageError as error:
+            raise self.suspect(offset, str(error)) from error
+        if scan.problem is not None:
+            raise self.suspect(offset, scan.problem)
+
+    # --- whole segments ---
+
+    async def check_newest(self, segment: Segment) -> None:
+        """As `Segment.check_newest`. Raises RecordsDamaged if the segment can't be read."""
+        try:
+            await segment.check_newest()
+        except StorageError as error:
+            raise self.suspect(segment.base_offset, str(error)) from error
+        await self._confirm_end(segment)
+        if segment.is_removed or segment is self.segments.active:
+            return
+        # Damage at the end of a segment may stand for whole segments, which were younger.
+        next_offset = self.offsets_of(segment).stop
+        if self.damage.closed_within(range(next_offset - 1, next_offset)):
+            segment.note_lost_end(self.segments.holding(next_offset))
+
+    async def _confirm_end(self, segment: Segment) -> None:
+        """Inspect a closed segment if its intact batches end before the next segment begins."""
+        end_offset = segment.unconfirmed_end_offset
+        if end_offset is None or segment.is_removed or segment is self.segments.active:
+            return
+        if segment.end_problem(end_offset=end_offset, next_offset=self.offsets_of(segment).stop):
+            with suppress(RecordsDamaged):  # The damaged offsets are closed then.
+                await self.require_intact(segment)
+        segment.unconfirmed_end_offset = None
+
+    async def require_intact(self, segment: Segment) -> None:
+        """Inspect a segment now. Raises RecordsDamaged, KafkaStorageError."""
+        try:
+            found = await self.inspect(segment)
+        except StorageError as error:
+            raise KafkaStorageError(str(error)) from error
+        if found is not None and self.is_new_damage(found):
+            raise self.suspect(segment.base_offset, found.reason)
+
+    def is_new_damage(self, found: Inspection) -> bool:
+        """True if an inspection has found damage that readers could still meet."""
+        if found.problem is not None or found.is_aborted_wrong:
+            return True
+        # Placeholders do no harm if they are closed already, or lie before the start of the log.
+        missing = (range(max(offsets.start, self.log_start_offset), offsets.stop) for offsets in found.missing)
+        return not all(self.damage.covers(offsets) for offsets in missing if offsets)
+
+    async def inspect(self, segment: Segment, *, pace: Pace | None = None) -> Inspection | None:
+        """Read a segment and its indexes. Return None if it is no longer part of the log.
+
+        With a `pace`, this reads the disk itself where it can. Raises StorageError if a file can't be opened.
+        """
+        while not segment.is_removed and self._failure is None:
+            cut_count = segment.cut_count
+            was_closed = segment is not self.segments.active
+            try:
+                expected, found = await self._inspect_once(segment, pace)
+            except StorageError:
+                if segment.is_removed or self._failure is not None:
+                    return None
+                raise
+            # Appends and a roll do not change the bytes that were read. A truncation does.
+            is_active_again = was_closed and segment is self.segments.active
+            is_truncated = segment.cut_count != cut_count or is_active_again
+            if not is_truncated and not segment.is_removed:
+                self._note_valid_gaps(segment, expected, found)
+                return found
+        return None
+
+    async def _inspect_once(self, segment: Segment, pace: Pace | None) -> tuple[ExpectedSegment, Inspection]:
+        # The indexes are read first, so that they have no entries for batches that come later.
+        indexes, are_files_whole = await self._stored_indexes(segment)
+        if segment.is_removed:
+            raise StorageError(f"{segment.path()} was removed")
+        expected = self.expected(segment)
+        # To bypass the cache would write the newest records to disk first, and stall the appends.
+        bypasses_cache = pace is not None and expected.end_offset <= self.flusher.recovery_point
+        reader = SegmentReader.open(self._directory.files, segment.path(), bypasses_cache=bypasses_cache)
+        with closing(reader):
+            found = await inspect(reader, expected, indexes, pace or FULL_SPEED)
+        found.are_indexes_wrong |= not are_files_whole
+        return expected, found
+
+    async def _stored_indexes(self, segment: Segment) -> tuple[SegmentIndexes, bool]:
+        """Return the indexes as their files have them, and False if a file is missing or unreadable."""
+        written = segment.written_entry_counts()
+        is_required = segment.size_bytes > 0 and (segment is not self.segments.active or any(written))
+        contents = [await segment.read_index(suffix) for suffix in (INDEX_SUFFIX, TIME_INDEX_SUFFIX)]
+        if segment.has_stale_index_files or written != segment.written_entry_counts():
+            contents, is_required = [None, None], False  # The next flush writes them.
+        offsets = OffsetIndex.parse(segment.base_offset, contents[0] or b"")
+        times = TimeIndex.parse(segment.base_offset, contents[1] or b"")
+        offset_count, time_count = written
+        is_short = len(offsets) < offset_count or len(times) < time_count
+        are_files_whole = not is_required or (None not in contents and not is_short)
+        indexes = SegmentIndexes(
+            offsets=offsets, times=times, aborted=segment.aborted, are_complete=is_required and segment is not self.segments.active
+        )
+        return indexes, are_files_whole
+
+    def expected(self, segment: Segment) -> ExpectedSegment:
+        """Return what this log knows about a segment now."""
+        is_closed = segment is not self.segments.active
+        return ExpectedSegment(
+            base_offset=segment.base_offset,
+            end_offset=self.offsets_of(segment).stop,
+            size_bytes=segment.size_bytes,
+            epochs=self.epochs,
+            is_closed=is_closed,
+            layout=segment.layout if is_closed else None,
+            may_be_compacted=self.config.compacts or segment.base_offset < self.compacted_offset,
+        )
+
+    def _note_valid_gaps(self, segment: Segment, expected: ExpectedSegment, found: Inspection) -> None:
+        """Let the gaps of an intact segment count as valid. From now on, a checksum vouches for them."""
+        if found.problem is not None:
+            segment.gaps_checked_ms = None
+            return
+        has_gaps = found.has_gaps or found.ends_early
+        segment.ends_early = found.ends_early
+        segment.gaps_checked_ms = self._clock.monotonic_ms() if has_gaps else None
+        if expected.is_closed and (has_gaps or self.config.compacts or segment.layout is not None):
+            segment.layout = Layout(size_bytes=expected.size_bytes, end_offset=expected.end_offset, gaps_crc=found.gaps_crc)
+            try:
+                segment.write_checksums()
+            except StorageError as error:
+                logger.warning("the gaps of %s get no checksum: %s", segment.path(), error)

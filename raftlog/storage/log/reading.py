@@ -1,0 +1,104 @@
+"""Reads record batches of a log by offset, from the page cache or from the disk."""
+
+from __future__ import annotations
+
+from raftlog.environment import Buffer, Records, head_of
+from raftlog.errors import CorruptMessage, OffsetOutOfRange, StorageError
+from raftlog.ids import LeaderEpoch, Offset, ProducerId
+from raftlog.protocol.batches import (
+    parse_header,
+)
+from raftlog.storage.log.log_checks import LogChecks
+from raftlog.storage.segments.log_segments import EndsEarly
+
+
+class LogReads(LogChecks):
+    """The methods of a log that read."""
+
+    def read(self, start_offset: Offset, *, size_bytes_max: int, end_offset: Offset, minimum_one_batch: bool = False) -> Buffer | None:
+        """Return whole batches from the one that holds `start_offset`, none beyond `end_offset`; None where the disk is needed.
+
+        They are of one segment. With `minimum_one_batch` the first comes even if it is larger than `size_bytes_max`.
+        Raises OffsetOutOfRange if the log does not have `start_offset`, RecordsDamaged, KafkaStorageError.
+
+        The batches are not checked. A reader that acts on them calls `check`, or uses `read_checked`.
+        """
+        if not self.log_start_offset <= start_offset < end_offset:
+            self._check_range(start_offset)
+            return b""
+        if self.damage.ranges:
+            end_offset = self.damage.readable_end(start_offset, end_offset, self.topic_partition)
+        bound = end_offset if end_offset < self.log_end_offset else None
+        try:
+            return self.segments.read(start_offset, size_bytes_max, bound, minimum_one_batch)
+        except (StorageError, CorruptMessage) as error:
+            raise self.suspect(start_offset, str(error)) from error
+
+    async def read_cold(
+        self, start_offset: Offset, *, size_bytes_max: int, end_offset: Offset, minimum_one_batch: bool = False, passes_damage: bool = False
+    ) -> Buffer:
+        """As `read`, off the event loop where the disk is needed. With `passes_damage`, this also reads what is closed to readers."""
+        while True:
+            self._check_range(start_offset)
+            if start_offset >= end_offset:
+                return b""
+            changes = self.segments.changes
+            readable_end = end_offset if passes_damage else self.damage.readable_end(start_offset, end_offset, self.topic_partition)
+            bound = readable_end if readable_end < self.log_end_offset else None
+            try:
+                data = await self.segments.read_cold(start_offset, size_bytes_max, bound, minimum_one_batch)
+            except EndsEarly as early:
+                if changes == self.segments.changes:
+                    await self._require_valid_end(early)
+                continue
+            except (StorageError, CorruptMessage) as error:
+                if changes == self.segments.changes:
+                    raise self.suspect(start_offset, str(error)) from error
+                continue
+            if changes == self.segments.changes:
+                return data
+
+    async def _require_valid_end(self, early: EndsEarly) -> None:
+        """Let a read pass the gap before the next segment only if it is no damage."""
+        changes = self.segments.changes
+        await self.require_intact(early.segment)
+        if changes == self.segments.changes and not early.segment.ends_early:
+            raise self.suspect(early.segment.base_offset, str(early))
+
+    async def read_checked(
+        self,
+        start_offset: Offset,
+        *,
+        size_bytes_max: int,
+        end_offset: Offset,
+        minimum_one_batch: bool = False,
+        checks_gaps: bool = True,
+    ) -> Buffer:
+        """As `read_cold`, and the batches are intact. `checks_gaps` is as in `check`."""
+        while True:
+            changes = self.segments.changes
+            batches = await self.read_cold(start_offset, size_bytes_max=size_bytes_max, end_offset=end_offset, minimum_one_batch=minimum_one_batch)
+            if len(batches) or minimum_one_batch:
+                await self.check(
+                    batches,
+                    start_offset=start_offset,
+                    end_offset=end_offset,
+                    checks_gaps=checks_gaps,
+                )
+            if changes == self.segments.changes:
+                return batches
+
+    def aborted_in(self, records: Records) -> list[tuple[ProducerId, Offset]]:
+        """Return the aborted transactions of batches that `read` has returned: the producer and the first offset of each."""
+        if not self.segments.with_aborted():
+            return []
+        found = self.segments.aborted_in(parse_header(head_of(records)).base_offset, len(records))
+        return [(transaction.producer_id, transaction.first_offset) for transaction in found]
+
+    def _check_range(self, offset: Offset) -> None:
+        if not self.log_start_offset <= offset <= self.log_end_offset:
+            raise OffsetOutOfRange(f"offset {offset} of {self.topic_partition} is outside of {self.log_start_offset} to {self.log_end_offset}")
+
+    def end_offset_for_epoch(self, epoch: LeaderEpoch) -> tuple[LeaderEpoch, Offset]:
+        """Return the largest epoch at or below `epoch` and where it ends, (-1, -1) if that is unknown (OffsetForLeaderEpoch)."""
+        return self.epochs.end_offset_for(epoch, self.log_end_offset)

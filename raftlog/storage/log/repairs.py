@@ -1,0 +1,224 @@
+"""Replaces the damaged segments of an open log.
+
+Invariant: a range is closed to readers, on disk too, before its segment is replaced. It is opened
+only after the new segment is on disk. So after a crash at any point, the repair begins again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable
+from contextlib import closing, suppress
+from dataclasses import dataclass
+from typing import Final, TypeAlias
+
+from raftlog.core.log.placeholders import Placeholder, is_missing
+from raftlog.environment import Clock, Files
+from raftlog.errors import RaftlogError, StorageError
+from raftlog.storage.damage.rewriting import SEGMENT_BYTES_MAX, SegmentWriter
+from raftlog.storage.damage.salvage import Salvaged, salvage
+from raftlog.storage.disk.free_space import has_room
+from raftlog.storage.log.log import Log
+from raftlog.storage.segments.indexes import AbortedIndex
+from raftlog.storage.segments.segment import Segment
+from raftlog.storage.segments.segment_files import CLEANED, LOG_SUFFIX, file_name
+from raftlog.storage.segments.segment_reader import WINDOW_BYTES, SegmentReader
+
+Piece: TypeAlias = Salvaged | range
+"""An intact batch, or offsets of which no intact copy was found."""
+
+Copies: TypeAlias = Callable[[range], AsyncIterator[Piece]]
+"""Yields what other copies of a log have for these offsets, in order."""
+
+NO_ROOM: Final = "the disk has no room for a copy of the segment"
+
+
+class RepairPostponed(RaftlogError):
+    """The repair can't be done now, and has changed nothing. Try again later."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Replacement:
+    """How a segment is written again."""
+
+    copies: Copies  # It is asked only for the offsets whose batches are not taken from this replica.
+    is_copied_whole: bool = False  # No batch of this replica is used.
+    unfound: Placeholder = Placeholder.MISSING  # For the offsets that `copies` does not have.
+    keeps_original: bool = True  # The old file stays beside the log, as `*.damaged`.
+    must_be_complete: bool = False  # If an offset is not found, the old segment stays.
+
+
+class SegmentRepairs:
+    """Works on one log. Each method raises RepairPostponed, StorageError and KafkaStorageError."""
+
+    def __init__(self, log: Log, files: Files, clock: Clock) -> None:
+        self._log = log
+        self._files = files
+        self._clock = clock
+
+    async def close_segment(self, segment: Segment) -> None:
+        """Let new records go to another segment, and make sure that this one has a file."""
+        log = self._log
+        if segment.is_removed:  # A new file with its name would become a segment at the next start.
+            raise RepairPostponed("the log was cut")
+        if segment is log.segments.active:
+            log.roll()
+        if segment is log.segments.active:
+            raise RepairPostponed(f"{segment.path()} has no offsets yet")
+        await self._restore_name(segment)
+
+    async def _restore_name(self, segment: Segment) -> None:
+        """Create the file of a segment again if somebody has deleted it, or put a shorter one there.
+
+        If this node still has the former file open, it copies that. What it can't copy, for example
+        to a full disk, counts as damage.
+        """
+        path = segment.path()
+        stored_bytes = self._files.size(path) if self._files.exists(path) else -1
+        unlinked = segment.open_file
+        if unlinked is not None and unlinked.size() > stored_bytes:
+            with closing(self._files.open(path, create=True)) as copy, suppress(StorageError):
+                for position in range(0, unlinked.size(), WINDOW_BYTES):
+                    copy.write_at(position, (await unlinked.read_at_cold(position, WINDOW_BYTES),))
+                    await asyncio.sleep(0)
+        elif stored_bytes < 0:
+            self._files.open(path, create=True).close()
+        segment.close()  # The next read opens the file that has the name now.
+
+    async def replace(self, segment: Segment, how: Replacement) -> list[range]:
+        """Write a closed segment again, and return the offsets that are still missing."""
+        log = self._log
+        await log.save_damage()  # First: after a crash, readers must not pass the new placeholders.
+        # As in a compaction: a start after a crash must not check the new segment against the old
+        # one's checkpoints.
+        await log.flush()
+        if segment.is_removed or segment is log.segments.active:
+            raise RepairPostponed("the log was cut")
+        changes = log.segments.changes
+        offsets = log.offsets_of(segment)
+        if not await has_room(self._files, log.directory, segment.size_bytes):
+            raise RepairPostponed(NO_ROOM)
+
+        # The new segment is written, synced and read again before it takes the old one's place.
+        self._require_unchanged(changes)
+        writer = self._begin(offsets, timestamp_ms=self._newest_ms(segment))
+        try:
+            await self._fill(writer, segment, offsets, how, changes)
+            if how.must_be_complete and writer.missing:
+                first = writer.missing[0]
+                raise RepairPostponed(f"offsets {first.start} to {first.stop - 1} can't be read, and have no other copy")
+            await writer.finish(segment.aborted, keeps_layout=log.config.compacts)
+            self._require_unchanged(changes)
+            # Retention uses this time for a segment without timestamps.
+            self._files.set_modified_ms(writer.segment.path(), self._files.modified_ms(segment.path()))
+            if not await log.replace_segments(writer.segment, [segment]):
+                raise RepairPostponed("the log was cut, or its files are open in another program")
+        except StorageError:
+            self._require_unchanged(changes)  # The files of a deleted log are gone, which is no error of the disk.
+            raise
+        finally:
+            _remove_unless_used(writer.segment)
+
+        await self._retire(segment, is_kept=how.keeps_original)
+        # If the new segment has become full, the next attempt puts the rest into another one.
+        rest = range(writer.end_offset, offsets.stop)
+        if rest:
+            await self.insert_missing(rest)
+            return [*writer.missing, rest]
+        return writer.missing
+
+    async def insert_missing(self, offsets: range) -> None:
+        """Add a segment with a placeholder for offsets that no segment has."""
+        changes = self._log.segments.changes
+        writer = self._begin(offsets, timestamp_ms=self._clock.wall_ms())
+        try:
+            writer.append_placeholder(Placeholder.MISSING, offsets)
+            await writer.finish(AbortedIndex(), keeps_layout=True)
+            self._require_unchanged(changes)
+            self._log.segments.insert(writer.segment)
+        finally:
+            _remove_unless_used(writer.segment)
+        await self._files.sync_directory_later(self._log.directory)
+
+    def _begin(self, offsets: range, *, timestamp_ms: int) -> SegmentWriter:
+        segment = self._log.segments.begin_cleaned(offsets.start)
+        return SegmentWriter(segment, self._files, self._log.epochs, timestamp_ms=timestamp_ms)
+
+    def _newest_ms(self, segment: Segment) -> int:
+        try:
+            return segment.newest_ms()
+        except StorageError:
+            return self._clock.wall_ms()
+
+    def _require_unchanged(self, changes: int) -> None:
+        """Raise RepairPostponed if the log was cut or deleted during an `await`."""
+        if changes != self._log.segments.changes:
+            raise RepairPostponed("the log has changed")
+
+    async def _fill(self, writer: SegmentWriter, segment: Segment, offsets: range, how: Replacement, changes: int) -> None:
+        """Write batches and placeholders up to the end of `offsets`, or until the segment is full."""
+        own = _all_missing(offsets) if how.is_copied_whole else self._own_pieces(segment)
+        async for own_piece in own:
+            self._require_unchanged(changes)
+            if isinstance(own_piece, Salvaged):
+                writer.append(own_piece.header, own_piece.content)
+            elif not await self._fill_from_copies(writer, own_piece, how):
+                if own_piece.stop < offsets.stop:
+                    raise RepairPostponed("the other copy is too large for this segment")
+                return
+        # A gap at the end is filled. Otherwise the segment would look as if it was cut short.
+        writer.append_placeholder(Placeholder.COMPACTED, range(writer.end_offset, offsets.stop))
+
+    async def _own_pieces(self, segment: Segment) -> AsyncIterator[Piece]:
+        """Yield this replica's intact batches, and the offsets that need another copy."""
+        expected = self._log.expected(segment)
+        with closing(SegmentReader.open(self._files, segment.path())) as reader:
+            pieces = salvage(reader, expected, ends_early=False, is_dense=expected.is_dense)
+            async for piece in pieces:
+                if isinstance(piece, Salvaged) and is_missing(piece.header):
+                    yield range(piece.header.base_offset, piece.header.end_offset)
+                else:
+                    yield piece
+
+    async def _fill_from_copies(self, writer: SegmentWriter, offsets: range, how: Replacement) -> bool:
+        """Write what the other copies have for these offsets. Return False if the segment is full."""
+        start_offset = max(offsets.start, self._log.log_start_offset)  # The records before it were deleted.
+        wanted = range(min(start_offset, offsets.stop), offsets.stop)
+        if not wanted:
+            writer.append_placeholder(Placeholder.COMPACTED, range(writer.end_offset, offsets.stop))
+        async for piece in how.copies(wanted):
+            first_offset = piece.header.base_offset if isinstance(piece, Salvaged) else piece.start
+            if first_offset <= wanted.start:  # This covers the deleted offsets before it, if any.
+                writer.append_placeholder(Placeholder.COMPACTED, range(writer.end_offset, first_offset))
+            if isinstance(piece, range):
+                writer.append_placeholder(how.unfound, piece)
+            elif first_offset < writer.end_offset or piece.header.end_offset > offsets.stop:
+                # The batch reaches into this replica's own. Only an empty one can be left out.
+                if piece.header.record_count:
+                    raise RepairPostponed(f"the other copy has another batch at offset {first_offset}")
+            elif writer.segment.size_bytes + len(piece.content) > SEGMENT_BYTES_MAX:
+                return False
+            else:
+                writer.append(piece.header, piece.content)
+        return True
+
+    async def _retire(self, segment: Segment, *, is_kept: bool) -> None:
+        """Remove the files of a replaced segment. Its `.log` is kept if it was damaged."""
+        log = self._log
+        if is_kept and self._files.size(segment.path()):
+            name = log.damage.name_to_keep(file_name(segment.base_offset, LOG_SUFFIX), now_ms=self._clock.wall_ms())
+            self._files.rename(segment.path(), f"{log.directory}/{name}")
+        await self._files.sync_directory_later(log.directory)
+        await segment.wait_until_free()
+        await segment.remove_later()
+
+
+def _remove_unless_used(segment: Segment) -> None:
+    """Remove a new segment that has not become part of the log. If that fails, the next start does."""
+    if segment.stage == CLEANED:
+        with suppress(StorageError):
+            segment.remove()
+
+
+async def _all_missing(offsets: range) -> AsyncIterator[Piece]:
+    yield offsets

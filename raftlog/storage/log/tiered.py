@@ -1,0 +1,124 @@
+"""The methods of a log whose first records are only in the archive.
+
+`log_start_offset` is where the local records begin, and `earliest_offset` is what clients know as the start. The leader epochs reach
+back to `earliest_offset`. A producer snapshot at the first local segment stands in for the batches that are gone.
+
+If that snapshot is lost, the log may have forgotten producers and transactions. Until the broker
+has read them from the archive, the log makes no snapshots for others, keeps its segments, and
+takes no batches of unknown producers.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+
+from raftlog.core.log.producers import ProducerStates
+from raftlog.environment import Buffer
+from raftlog.errors import StorageError
+from raftlog.ids import LeaderEpoch, Offset, ProducerId
+from raftlog.slices import in_slices
+from raftlog.storage.log.removal import LogCuts
+from raftlog.storage.side_files import checkpoints
+
+
+class TieredLog(LogCuts):
+    """Each method returns False or None if the log was changed or closed while it waited, and raises KafkaStorageError.
+
+    So do those that need the producers while the log `lacks_archived_producers`.
+    """
+
+    _open_at: tuple[tuple[Offset, int], Mapping[ProducerId, Offset]] | None = None
+
+    async def open_transactions_at(self, offset: Offset) -> Mapping[ProducerId, Offset] | None:
+        """Return where the transactions begin that are open at a local offset.
+
+        The last result is kept, because consumers ask again and again while they wait for a repair.
+        """
+        wanted = (offset, self.segments.changes)
+        if self._open_at is not None:
+            known, starts = self._open_at
+            if known == wanted:
+                return starts
+        producers = await self.producers_at(offset)
+        if producers is None:
+            return None
+        self._open_at = wanted, producers.transactions.starts
+        return producers.transactions.starts
+
+    async def snapshot_at(self, offset: Offset) -> Buffer | None:
+        """Return a snapshot of the producers as of a local offset."""
+        producers = await self.producers_at(offset)
+        return None if producers is None else await in_slices(producers.to_snapshot())
+
+    async def producers_at(self, offset: Offset) -> ProducerStates | None:
+        changes = self.segments.changes
+        try:
+            return await self._producers_at(offset)
+        except StorageError as error:
+            if changes == self.segments.changes:
+                raise self._fail(error) from error
+            return None
+
+    async def drop_oldest(self, *, is_archived: Callable[[], bool] = lambda: True) -> bool:
+        """Delete the first segment, which is below the recovery point, if `is_archived` is true at that moment. Its records stay part of the log."""
+        changes, offset = self.segments.changes, self.segments.bases[1]
+        assert offset <= self.flusher.recovery_point  # So the leader epochs of the segment are on disk.
+        snapshot = await self.snapshot_at(offset)
+
+        async def drop(is_unchanged: Callable[[], bool]) -> bool:
+            if snapshot is None or not await self._snapshots.pin(offset, snapshot, is_unchanged) or self.is_copied:
+                return False
+            self.segments.delete_oldest(1)
+            self.log_start_offset = max(self.log_start_offset, self.segments.bases[0])
+            self._forget_removed_damage()
+            self._snapshots.keep(self.segments.bases, is_marked=self.segments.active.marked_bytes > 0)
+            if self.on_start_moved is not None:
+                self.on_start_moved()
+            await self._directory.sync_later()  # Otherwise a power loss could bring this segment back, but not the next one.
+            return self.segments.bases[0] == offset
+
+        return await self._change_start(changes, lambda: self.config.remote_storage_enable and is_archived(), drop)
+
+    async def continue_at(
+        self, offset: Offset, epochs: Sequence[tuple[LeaderEpoch, Offset]], snapshot: Buffer, *, is_wanted: Callable[[], bool]
+    ) -> bool:
+        """Let an empty log end at `offset`, because the archive has all records before it. Raises ValueError for a damaged snapshot.
+
+        `epochs` and `snapshot` are as of that offset. They reach the disk first: a start ignores them until the log ends there.
+        """
+        changes, start_offset = self.segments.changes, self.earliest_offset
+        producers = await in_slices(ProducerStates.from_snapshot(snapshot, end_offset=offset, now_ms=self._clock.expiry_ms()))
+        history = [entry for entry in epochs if entry[1] < offset]
+
+        async def move(is_unchanged: Callable[[], bool]) -> bool:
+            self.flusher.forget_epochs()
+            content = checkpoints.format_epochs(history, self.topic_id)
+            await self._directory.files.replace_later(self._directory.file(checkpoints.LEADER_EPOCHS), content)
+            if not is_unchanged() or not await self._snapshots.pin(offset, snapshot, is_unchanged):
+                self._snapshots.truncate(self.log_end_offset)
+                return False
+            self.segments.start_at(offset)
+            self.log_start_offset = self.log_end_offset = offset
+            self.producers = producers
+            self.epochs.clear()
+            for entry in history:
+                self.epochs.assign(*entry)
+            self.epochs.truncate_from_start(start_offset)
+            self.flusher.truncated(start_offset)  # If a power loss brings back the former segment, a start cuts the log at the gap.
+            return True
+
+        return await self._change_start(changes, lambda: is_wanted() and self.earliest_offset == self.log_end_offset == start_offset < offset, move)
+
+    async def _change_start(self, changes: int, is_wanted: Callable[[], bool], work: Callable[[Callable[[], bool]], Awaitable[bool]]) -> bool:
+        """Do `work` while no flush writes the same files. It gets a function that tells whether it may still go on."""
+
+        def is_unchanged() -> bool:
+            return changes == self.segments.changes and self._failure is None and is_wanted()
+
+        async with self._flushing:
+            try:
+                return is_unchanged() and await work(is_unchanged)
+            except StorageError as error:
+                if self.segments.is_abandoned:  # Its files may be gone.
+                    return False
+                raise self._fail(error) from error

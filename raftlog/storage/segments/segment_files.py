@@ -1,0 +1,333 @@
+"""The files of one segment, their names, and what is known about them in memory. segment.py has the methods that use them."""
+
+from __future__ import annotations
+
+from array import array
+from typing import Final, NamedTuple
+
+from raftlog.compiled import mypyc_attr
+from raftlog.environment import Buffer, File
+from raftlog.errors import StorageError
+from raftlog.ids import NO_TIMESTAMP, Offset
+from raftlog.protocol.batches import BatchHeader
+from raftlog.storage.disk import locked_files
+from raftlog.storage.disk.handles import PartitionDirectory
+from raftlog.storage.segments.indexes import AbortedIndex, OffsetIndex, TimeIndex
+from raftlog.storage.segments.scanning import read_warm
+from raftlog.storage.segments.segment_checksums import NO_CHECKSUMS, Layout, SegmentChecksums
+
+LOG_SUFFIX: Final = ".log"
+INDEX_SUFFIX: Final = ".index"
+TIME_INDEX_SUFFIX: Final = ".timeindex"
+ABORTED_INDEX_SUFFIX: Final = ".txnindex"  # Only there if the segment has markers of aborted transactions.
+CHECKSUMS_SUFFIX: Final = ".raftlog-checksums"  # Ours. See segment_checksums.py.
+DERIVED_SUFFIXES: Final = (INDEX_SUFFIX, TIME_INDEX_SUFFIX, ABORTED_INDEX_SUFFIX, CHECKSUMS_SUFFIX)
+SUFFIXES: Final = (*DERIVED_SUFFIXES, LOG_SUFFIX)
+
+# Kafka's suffixes while compaction replaces segments. After a crash they say what to do with a file.
+CLEANED: Final = ".cleaned"  # Incomplete: remove it.
+SWAP: Final = ".swap"  # Complete: put it in the place of the segments that it covers.
+DELETED: Final = ".deleted"  # Deleted or replaced: remove it.
+
+
+class RecordTimes(NamedTuple):
+    """Some batches of a segment, and the largest timestamp of all records up to their end."""
+
+    start_offset: Offset
+    end_offset: Offset
+    largest_ms: int
+
+
+class IndexedRange(NamedTuple):
+    """The batches that a read at `offset` with `size_bytes_max` finds. The batch after them begins with `next_offset`."""
+
+    offset: Offset
+    size_bytes_max: int
+    next_offset: Offset
+    place: tuple[int, int, Buffer]  # Their position, their size, and their first bytes.
+
+
+def file_name(base_offset: Offset, suffix: str) -> str:
+    return f"{base_offset:020d}{suffix}"
+
+
+@mypyc_attr(allow_interpreted_subclasses=True)
+class SegmentFiles:
+    """The batches from `base_offset` on. The file ends at `size_bytes`; what is behind that does not count.
+
+    Every method that touches files raises StorageError.
+    """
+
+    __slots__ = (
+        "_bytes_since_entry",
+        "_directory",
+        "_file",
+        "_hints",
+        "_index",
+        "_is_damage_reported",
+        "_is_newest_checked",
+        "_is_newest_known",
+        "_lost_end_ms",
+        "_may_be_reserved",
+        "_recent_ends",
+        "_recent_positions",
+        "_time_index",
+        "_unsynced",
+        "_written_checksums",
+        "aborted",
+        "base_offset",
+        "created_ms",
+        "cut_count",
+        "ends_early",
+        "first_timestamp_ms",
+        "gaps_checked_ms",
+        "has_empty_batches",
+        "has_stale_index_files",
+        "has_understated_times",
+        "index_interval_bytes",
+        "is_removed",
+        "last_range",
+        "layout",
+        "marked_bytes",
+        "max_timestamp_ms",
+        "max_timestamp_offset",
+        "record_times",
+        "size_bytes",
+        "stage",
+        "unconfirmed_end_offset",
+        "used",
+    )
+
+    def __init__(self, directory: PartitionDirectory, base_offset: Offset, *, index_interval_bytes: int, now_ms: int) -> None:
+        """An empty segment. Next `create` its file, or `stat`, `recover` or `load_tail` an existing one. `now_ms` is wall time."""
+        self.base_offset = base_offset
+        self.stage = ""  # CLEANED, SWAP or DELETED; empty for a segment in use.
+        self.index_interval_bytes = index_interval_bytes
+        self.created_ms = now_ms
+        self.first_timestamp_ms: int | None = None  # The first batch's timestamp. None if there is no batch, or if it was not read yet.
+        self.is_removed = False
+        self.used = True
+        self._directory = directory
+        self._may_be_reserved = False  # The disk keeps more room for the file than `size_bytes`.
+        self._file: File | None = None
+        self._unsynced: list[str] = []  # Suffixes of index files that were written.
+        self.has_stale_index_files = False  # The batches were cut or checked again, and `write_indexes` has not followed yet.
+        self._written_checksums: SegmentChecksums | None = NO_CHECKSUMS  # As in their file. None if that is damaged.
+        self.cut_count = 0  # How often the file was truncated.
+        self._is_damage_reported = False
+        self._reset()
+
+    def _reset(self) -> None:
+        self.size_bytes = 0
+        self.marked_bytes = 0  # The size that the log's flush mark has for this segment.
+        self.max_timestamp_ms: int = NO_TIMESTAMP
+        self.max_timestamp_offset: Offset = self.base_offset
+        self._is_newest_known = True  # If False, the two values above are in the time index.
+        self._is_newest_checked = True  # If False, they rely on the time index, which may be damaged.
+        self._lost_end_ms = 0  # Lost batches behind the last one were written until then.
+        self.has_understated_times = False  # If True, records may be newer than these values and the time index say.
+        # Where the batches ended when these values were checked. The log compares it with the next
+        # segment, because a file that was cut between two batches looks intact.
+        self.unconfirmed_end_offset: Offset | None = None
+        self.record_times: list[RecordTimes] = []  # What a search has found in such a segment. See timestamps.py.
+        self._index: OffsetIndex | None = OffsetIndex(self.base_offset)
+        self._time_index: TimeIndex | None = TimeIndex(self.base_offset)
+        self.aborted = AbortedIndex()
+        self.layout: Layout | None = None
+        self.has_empty_batches = False  # Placeholders, or what compaction has left of a batch.
+        self.ends_early = False  # An inspection has found a valid gap before the next segment.
+        self.gaps_checked_ms: int | None = None  # The monotonic time of the last inspection that has found valid gaps.
+        self._bytes_since_entry = 0
+        self._recent_ends = array("q")  # The last offset of each recent batch ...
+        self._recent_positions = array("I")  # ... and where the batch begins.
+        self._hints: dict[Offset, int] = {}
+        self.last_range: IndexedRange | None = None  # It is forgotten when the file is cut or closed. See zero_copy.py.
+
+    def path(self, suffix: str = LOG_SUFFIX) -> str:
+        return f"{self._directory.path}/{file_name(self.base_offset, suffix)}{self.stage}"
+
+    def create(self, reserve_bytes: int = 0) -> None:
+        """Create the empty `.log` file, with room for `reserve_bytes`."""
+        self._file = self._directory.handles.open(self.path(), self, create=True)
+        self._file.truncate(0)
+        if reserve_bytes:
+            self._file.reserve(reserve_bytes)
+            self._may_be_reserved = True
+
+    @property
+    def file(self) -> File:
+        """The `.log` file, opened if necessary."""
+        self.used = True
+        if self._file is None:
+            self._file = self._directory.handles.open(self.path(), self)
+        return self._file
+
+    def is_missing(self) -> bool:
+        """True if the `.log` file is neither open nor in its directory. Raises StorageError.
+
+        If the whole directory is gone, the disk has failed, and this is False.
+        """
+        if self._file is not None or self.is_removed:
+            return False
+        files = self._directory.files
+        return not files.exists(self.path()) and files.exists(self._directory.path)
+
+    def release(self) -> None:
+        self.last_range = None
+        if self._file is not None:
+            self._file.close()
+            self._file = None
+
+    def is_free(self) -> bool:
+        """Close the segment, and return whether its files can be renamed or removed without waiting. See locked_files.py."""
+        self.close()
+        return not any(self._directory.files.is_held(self.path(suffix)) for suffix in SUFFIXES)
+
+    async def wait_until_free(self) -> None:
+        await locked_files.insist(self.is_free, self.path())
+
+    def enter(self, stage: str) -> None:
+        """Close the files and give them another stage's suffix, in the order of `SUFFIXES`.
+
+        A start after a crash relies on that order. See interrupted_renames.py.
+        """
+        self.close()
+        files = self._directory.files
+        before = [self.path(suffix) for suffix in SUFFIXES]
+        self.stage = stage
+        for path, suffix in zip(before, SUFFIXES, strict=True):
+            if (suffix == LOG_SUFFIX and stage != DELETED) or files.exists(path):
+                files.rename(path, self.path(suffix))
+
+    def remove(self) -> None:
+        """Remove the files."""
+        self.close()
+        self.is_removed = True
+        for suffix in SUFFIXES:
+            self._directory.files.remove(self.path(suffix))
+
+    async def remove_later(self) -> None:
+        """As `remove`, off the event loop: the file may be large."""
+        self.close()
+        self.is_removed = True
+        for suffix in SUFFIXES:
+            await self._directory.files.remove_later(self.path(suffix))
+
+    def close(self) -> None:
+        """Close the file without writing anything."""
+        if self._file is not None:
+            self._directory.handles.forget(self)
+            self.release()
+
+    @property
+    def last_offset(self) -> Offset | None:
+        """The last offset of the segment, or None if it is empty or that is not known."""
+        return self._recent_ends[-1] if self._recent_ends else None
+
+    @property
+    def index(self) -> OffsetIndex:
+        """The offset index, read from its file if necessary, which blocks."""
+        if self._index is None:
+            self._index = OffsetIndex.parse(self.base_offset, self._read_index_now(INDEX_SUFFIX))
+        return self._index
+
+    @property
+    def time_index(self) -> TimeIndex:
+        if self._time_index is None:
+            self._time_index = TimeIndex.parse(self.base_offset, self._read_index_now(TIME_INDEX_SUFFIX))
+        return self._time_index
+
+    @property
+    def is_index_loaded(self) -> bool:
+        return self._index is not None
+
+    async def load_indexes(self) -> None:
+        """Read the indexes into memory, off the event loop if the disk is needed."""
+        offsets = await self.read_index(INDEX_SUFFIX)
+        times = await self.read_index(TIME_INDEX_SUFFIX)
+        if self._index is None:
+            self._index = OffsetIndex.parse(self.base_offset, offsets or b"")
+        if self._time_index is None:
+            self._time_index = TimeIndex.parse(self.base_offset, times or b"")
+
+    async def read_index(self, suffix: str) -> bytes | None:
+        """Return the content of an index file, or None if it is missing or has a block that can't be read."""
+        if not self._directory.files.exists(self.path(suffix)):
+            return None
+        file = self._directory.files.open(self.path(suffix))
+        try:
+            return bytes(await read_warm(file, 0, file.size()))
+        except StorageError:
+            return None  # The segment can be read without it, and the next scrub builds it again.
+        finally:
+            file.close()
+
+    def written_entry_counts(self) -> tuple[int, int]:
+        """Return how many entries the files of the offset and time index have at least."""
+        offset_count = 0 if self._index is None else self._index.written_count
+        time_count = 0 if self._time_index is None else self._time_index.written_count
+        return offset_count, time_count
+
+    @property
+    def open_file(self) -> File | None:
+        """The `.log` file if it is open."""
+        return self._file
+
+    def newest(self) -> tuple[int, Offset]:
+        """Return the largest timestamp in ms, or NO_TIMESTAMP, and the last offset of the first batch that has it. May block."""
+        if not self._is_newest_known:
+            self.max_timestamp_ms, self.max_timestamp_offset = self.time_index.last_entry
+            self._is_newest_known = True
+        return self.max_timestamp_ms, self.max_timestamp_offset
+
+    def note_times(self, header: BatchHeader) -> None:
+        """Remember if a batch of this segment has records that are newer than its header says."""
+        if header.understates_time:
+            self.has_understated_times = True
+
+    def newest_ms(self) -> int:
+        """Return the largest timestamp. If the headers do not tell it, the file's last write counts, too. May block."""
+        timestamp_ms = self.newest()[0]
+        if timestamp_ms >= 0 and not self.has_understated_times:
+            return timestamp_ms
+        return max(timestamp_ms, self.modified_ms(), self._lost_end_ms)
+
+    def note_lost_end(self, following: SegmentFiles) -> None:
+        """Whole segments may be lost behind this one. They were written before `following`."""
+        self.has_understated_times = True
+        self._lost_end_ms = following.modified_ms()
+
+    def modified_ms(self) -> int:
+        """Return when the file was last written. One that somebody has removed counts as new, until the repair replaces it."""
+        files = self._directory.files
+        return files.modified_ms(self.path()) if files.exists(self.path()) else self.created_ms
+
+    def set_modified_ms(self, modified_ms: int) -> None:
+        """Replace the time that a wrong machine clock gave the file. Records without a timestamp expire by it."""
+        if self._directory.files.exists(self.path()):
+            self._directory.files.set_modified_ms(self.path(), modified_ms)
+
+    def age_ms(self, now_ms: int) -> int:
+        """Return the age of the newest record. If its timestamp is in the future, return that of the last write. May block."""
+        newest_ms = self.newest_ms()
+        return now_ms - (newest_ms if newest_ms <= now_ms else self.modified_ms())
+
+    def _read_small(self, suffix: str) -> bytes:
+        path = self.path(suffix)
+        return self._directory.files.read(path) if self._directory.files.exists(path) else b""
+
+    def _read_index_now(self, suffix: str) -> bytes:
+        """As `read_index`, blocking. A file that can't be read has no entries."""
+        try:
+            return self._read_small(suffix)
+        except StorageError:
+            return b""
+
+    def forget_indexes(self) -> None:
+        """Free the memory of the indexes if their files are complete."""
+        if self._index is not None and self._index.written_count == len(self._index):
+            self._index = None
+        if self._time_index is not None and self._time_index.written_count == len(self._time_index):
+            self._time_index = None
+        self._recent_ends = array("q")
+        self._recent_positions = array("I")

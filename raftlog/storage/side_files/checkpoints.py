@@ -1,0 +1,341 @@
+"""The small text files of a data directory, in Kafka's formats.
+
+Each `parse` raises ValueError; `read` names the path in a StorageError.
+
+A checkpoint counts only for the topic id that it was written for: the topic may have been deleted and
+created again since. So each offset has a tag with a part of the id, and the leader epochs have the
+whole id. What Apache Kafka or an earlier release has written has no tags, and counts for any id.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+import uuid
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from functools import lru_cache
+from itertools import repeat
+from types import MappingProxyType
+from typing import Final, NamedTuple, TypeVar
+
+from raftlog.core.log.checkpoint_text import as_white_space, entry_lines, format_lines, from_white_space, tags_in, with_checksum
+from raftlog.core.log.epochs import EpochCache
+from raftlog.environment import Buffer, Files
+from raftlog.errors import StorageError
+from raftlog.ids import NO_BROKER_EPOCH, NO_UUID, BrokerEpoch, LeaderEpoch, NodeId, Offset, TopicId, TopicPartition, format_uuid, parse_uuid
+from raftlog.text.properties import parse_properties
+
+RECOVERY_POINTS: Final = "recovery-point-offset-checkpoint"
+HIGH_WATERMARKS: Final = "replication-offset-checkpoint"
+LOG_STARTS: Final = "log-start-offset-checkpoint"
+CLEANED_OFFSETS: Final = "cleaner-offset-checkpoint"
+SEGMENT_COUNTS: Final = "raftlog-segments-checkpoint"  # Ours, in the same format: see segment_counts.py.
+TOPIC_IDS: Final = "raftlog-topic-ids-checkpoint"  # Ours, too: a copy of each partition.metadata, as a number.
+LEADER_EPOCHS: Final = "leader-epoch-checkpoint"
+PARTITION_METADATA: Final = "partition.metadata"
+META_PROPERTIES: Final = "meta.properties"
+CLEAN_SHUTDOWN: Final = ".kafka_cleanshutdown"
+LOCK: Final = ".lock"
+
+LOGS_WITHOUT_PAUSE_MAX: Final = 500
+TAG_BITS: Final = 32
+TOPIC_ID_BITS: Final = 128
+TAGS_KEPT_MAX: Final = 50_000
+NO_TAGS: Final[Mapping[TopicPartition, str]] = MappingProxyType({})
+OF_ANOTHER_TOPIC: Final = "it was written for another topic with the same name"
+
+Content = TypeVar("Content")
+
+logger = logging.getLogger("raftlog.storage.checkpoints")  # Operators set its level by this name.
+
+
+class RebuiltFile(NamedTuple):
+    """A file that was damaged, and that was built again from the others."""
+
+    path: str
+    reason: str
+
+
+def read(files: Files, path: str, parse: Callable[[str], Content]) -> Content:
+    """Return the parsed content of a file. Raises StorageError, which names the path."""
+    try:
+        return parse(files.read(path).decode())
+    except ValueError as error:
+        raise StorageError(f"{path} can't be read: {error}") from None
+
+
+def replace_unsynced(files: Files, path: str, content: Buffer) -> None:
+    """Replace a small file that can be rebuilt. This is atomic if the process crashes, but not after a power loss or if a file is held."""
+    if not files.try_rename(write_temporary(files, path, content), path):
+        _write(files, path, content)  # In a log's directory, the next start removes the temporary file.
+
+
+def write_temporary(files: Files, path: str, content: Buffer) -> str:
+    """Write what is to replace `path` beside it, and return where."""
+    temporary = path + ".tmp"
+    _write(files, temporary, content)
+    return temporary
+
+
+def _write(files: Files, path: str, content: Buffer) -> None:
+    file = files.open(path, create=True)
+    try:
+        if file.size():  # Left over from a crash. ext4 writes a file to disk when it is closed after a truncation to 0.
+            file.truncate(0)
+        file.write_at(0, (content,))
+    finally:
+        file.close()
+
+
+async def pause_if_many(log_count: int) -> None:
+    """Let the event loop turn between two passes over many logs. Each pass over 10,000 takes about 4 ms."""
+    if log_count > LOGS_WITHOUT_PAUSE_MAX:
+        await asyncio.sleep(0)
+
+
+def tag_of(topic_id: TopicId) -> str:
+    """Return what follows the offsets of this topic. It is empty for NO_UUID."""
+    return _tag_of(topic_id.int)
+
+
+@lru_cache(TAGS_KEPT_MAX)
+def _tag_of(number: int) -> str:
+    return as_white_space(number, bits=TAG_BITS) if number else ""
+
+
+def is_other_topic(tag: str, topic_id: TopicId) -> bool:
+    """True if both are known, and differ."""
+    return bool(tag) and tag_of(topic_id) not in (tag, "")
+
+
+def format_offsets(offsets: Mapping[TopicPartition, Offset], tags: Mapping[TopicPartition, str] = NO_TAGS) -> bytes:
+    lines = [f"{name[0]} {name[1]} {offsets[name]}{tags.get(name, '')}" for name in sorted(offsets)]  # 9,000 logs: 5 ms.
+    return with_checksum(format_lines(lines)).encode()
+
+
+def format_epochs(entries: Iterable[tuple[LeaderEpoch, Offset]], topic_id: TopicId) -> bytes:
+    lines = [f"{epoch} {start_offset}" for epoch, start_offset in entries]
+    if lines and topic_id != NO_UUID:
+        lines[0] += as_white_space(topic_id.int, bits=TOPIC_ID_BITS)
+    return with_checksum(format_lines(lines)).encode()
+
+
+def topic_id_of_epochs(text: str) -> TopicId:
+    """Return the id that a leader-epoch-checkpoint was written for, or NO_UUID."""
+    tags = tags_in(entry_lines(text)[:1], bits=TOPIC_ID_BITS)
+    return uuid.UUID(int=from_white_space(tags[0])) if tags and tags[0] else NO_UUID
+
+
+def parse_epochs(text: str, topic_id: TopicId) -> EpochCache:
+    epochs = EpochCache.from_text(text)
+    if topic_id != NO_UUID and topic_id_of_epochs(text) not in (topic_id, NO_UUID):
+        raise ValueError(OF_ANOTHER_TOPIC)
+    return epochs
+
+
+def read_epochs(files: Files, path: str, topic_id: TopicId) -> EpochCache:
+    """Return the content of a leader-epoch-checkpoint, which is empty if there is none. Raises StorageError."""
+    return read(files, path, lambda text: parse_epochs(text, topic_id)) if files.exists(path) else EpochCache()
+
+
+def parse_offsets(text: str) -> dict[TopicPartition, Offset]:
+    return _offsets_in(text, entry_count=len(entry_lines(text)))
+
+
+def _offsets_in(text: str, *, entry_count: int) -> dict[TopicPartition, Offset]:
+    """Convert whole columns, and bypass the constructor of the names. That takes a third of the time."""
+    fields = text.split()[2:]
+    if len(fields) != 3 * entry_count:
+        raise ValueError("an entry does not have three fields")
+    pairs = zip(fields[0::3], map(int, fields[1::3]), strict=True)
+    names = map(tuple.__new__, repeat(TopicPartition), pairs)
+    return dict(zip(names, map(int, fields[2::3]), strict=True))
+
+
+class TaggedOffsets(NamedTuple):
+    """The content of a checkpoint of a log directory."""
+
+    offsets: dict[TopicPartition, Offset]
+    tags: dict[TopicPartition, str]
+
+    @classmethod
+    def parse(cls, text: str) -> TaggedOffsets:
+        lines = entry_lines(text)
+        offsets = _offsets_in(text, entry_count=len(lines))
+        tags = tags_in(lines, bits=TAG_BITS)
+        is_unique = len(tags) == len(offsets)  # Only somebody's edit names a log twice.
+        return cls(offsets, dict(zip(offsets, tags, strict=True)) if is_unique else {})
+
+
+class OffsetCheckpoints:
+    """The files of one log directory that hold an offset for each of its logs."""
+
+    def __init__(self, files: Files, directory: str, *, tags: Callable[[], Mapping[TopicPartition, str]] = dict) -> None:
+        """`tags` returns those of the logs that are open."""
+        self._files = files
+        self._directory = directory
+        self._tags = tags
+        # The tags that were read from each checkpoint file. Clear them when the logs are open.
+        self.read_tags: dict[str, Mapping[TopicPartition, str]] = {}
+        self._mistagged: set[str] = set()  # These files are written again even if their offsets stay the same.
+        self._written: dict[str, dict[TopicPartition, Offset]] = {}  # The content of each file.
+        # The files whose last write has not completed, with the logs that it removes from them.
+        self._unfinished: dict[str, set[TopicPartition]] = {}
+        self._pending: dict[int, dict[TopicPartition, Offset]] = {}  # See `pending`.
+        self.frozen: dict[TopicPartition, dict[str, Offset]] = {}  # See `freeze`. Remove a log from here to end that.
+        self.rebuilt: list[RebuiltFile] = []  # The repair reports them, and empties the list.
+        self._writing = asyncio.Lock()  # If one file is written twice, the later write must win.
+
+    def read(self, name: str) -> Mapping[TopicPartition, Offset]:
+        """Return the content of a file. It is empty if the file does not exist or is damaged. Raises StorageError.
+
+        A node can start without each of these files, and then writes them again from its logs.
+        """
+        path = f"{self._directory}/{name}"
+        if not self._files.exists(path):
+            self._written[name] = {}
+            return {}
+        try:
+            self._written[name], self.read_tags[name] = read(self._files, path, TaggedOffsets.parse)
+        except StorageError as error:
+            logger.warning("a damaged checkpoint is written again: %s", error)
+            self.rebuilt.append(RebuiltFile(path, "it can't be read, or differs from its checksum"))
+            return {}
+        return self._written[name]
+
+    def reject_others(self, log: TopicPartition, topic_id: TopicId, *, is_damage: bool = True) -> list[str]:
+        """Return the files that were read with an offset of another topic for this log. The next write replaces them."""
+        names = [name for name, tags in self.read_tags.items() if is_other_topic(tags.get(log, ""), topic_id)]
+        if is_damage:
+            paths = [f"{self._directory}/{name}" for name in names if name not in self._mistagged]
+            self.rebuilt += [RebuiltFile(path, OF_ANOTHER_TOPIC) for path in paths]
+        self._mistagged.update(names)
+        return names
+
+    def retag(self) -> None:
+        """A log has got another topic id. The next write replaces each file."""
+        self._mistagged.update(self._written)
+
+    async def restore(self) -> None:
+        """Write the files again that do not have what was last written to them. Raises StorageError."""
+        for name in list(self._written):
+            async with self._writing:
+                path = f"{self._directory}/{name}"
+                tags = self._tags()
+                await pause_if_many(len(tags))
+                if name in self._unfinished or self._has(path, self._written[name], tags):
+                    continue
+                self.rebuilt.append(RebuiltFile(path, "it differs from what this node has written"))
+                await self._replace(name, self._written[name])
+
+    def _has(self, path: str, offsets: Mapping[TopicPartition, Offset], tags: Mapping[TopicPartition, str]) -> bool:
+        if not self._files.exists(path):
+            return not offsets
+        try:
+            if self._files.read(path) == format_offsets(offsets, tags):
+                return True
+            stored = read(self._files, path, TaggedOffsets.parse)
+        except StorageError:
+            return False
+        is_mistagged = any(tag and tags.get(log, "") not in (tag, "") for log, tag in stored.tags.items())
+        return stored.offsets == offsets and not is_mistagged
+
+    def freeze(self, log: TopicPartition) -> None:
+        """Keep the offsets that the files have for a log, whatever is written later. A start then finds it as after a crash at this moment."""
+        self.frozen[log] = {name: offsets[log] for name, offsets in self._written.items() if log in offsets}
+
+    @contextmanager
+    def pending(self, offsets: dict[TopicPartition, Offset]) -> Iterator[None]:
+        """Let `forget` also remove logs from these offsets, which wait to be written.
+
+        Otherwise a deleted log's offset would be written with the tag of the new log of its name.
+        """
+        self._pending[id(offsets)] = offsets
+        try:
+            yield
+        finally:
+            del self._pending[id(offsets)]
+
+    async def write(self, name: str, offsets: Mapping[TopicPartition, Offset]) -> None:
+        """Replace the content of a file if it is another. Raises StorageError."""
+        async with self._writing:
+            if self.frozen:
+                offsets = {**offsets, **{log: kept[name] for log, kept in self.frozen.items() if name in kept}}
+            is_outdated = name in self._mistagged or name in self._unfinished
+            if is_outdated or self._written.get(name) != offsets:
+                await self._replace(name, offsets)
+
+    async def _replace(self, name: str, offsets: Mapping[TopicPartition, Offset]) -> None:
+        path = f"{self._directory}/{name}"
+        # Until the write completes, `forget` must know both versions that may be on disk.
+        removed = self._written.get(name, {}).keys() - offsets.keys()
+        self._unfinished.setdefault(name, set()).update(removed)
+        written = self._written[name] = dict(offsets)
+        tags = self._tags()
+        self._mistagged.discard(name)
+        await pause_if_many(len(written))  # For `forget`, this is the same as a thread that begins late.
+        await self._files.replace_later(path, format_offsets(written, tags))
+        while written is not self._written[name]:
+            # `forget` has removed a log, and the thread may have put it back.
+            self._unfinished[name].update(written.keys() - self._written[name].keys())
+            written = self._written[name]
+            await self._files.replace_later(path, format_offsets(written, tags))
+        del self._unfinished[name]
+
+    def forget(self, topic_partition: TopicPartition, *, known: Container[TopicPartition]) -> None:
+        """Remove a deleted log, and all others that are not `known` or frozen, from the files that name it. Blocks. Raises StorageError.
+
+        This is rare: the topic came back before the files were written again. They are synced, since a torn one would
+        keep the node from starting.
+        """
+        for offsets in self._pending.values():
+            offsets.pop(topic_partition, None)
+        for name, offsets in self._written.items():
+            if topic_partition in offsets or topic_partition in self._unfinished.get(name, ()):
+                kept = {log: offset for log, offset in offsets.items() if log in known or log in self.frozen}
+                self._files.replace(f"{self._directory}/{name}", format_offsets(kept, self._tags()))
+                self._written[name] = kept
+
+
+def format_partition_metadata(topic_id: TopicId) -> bytes:
+    return f"version: 0\ntopic_id: {format_uuid(topic_id)}".encode()
+
+
+def parse_partition_metadata(text: str) -> TopicId:
+    pairs = dict(line.split(": ", 1) for line in text.splitlines())
+    if pairs.get("version") != "0" or "topic_id" not in pairs:
+        raise ValueError("not partition metadata of version 0")
+    return parse_uuid(pairs["topic_id"])
+
+
+def broker_epoch_in(mark: bytes) -> BrokerEpoch:
+    """Return the broker epoch in the mark of a clean shutdown, -1 if it has none, as in Kafka 3."""
+    try:
+        return int(json.loads(mark)["brokerEpoch"])
+    except (ValueError, KeyError, TypeError, OverflowError, RecursionError):
+        return NO_BROKER_EPOCH
+
+
+class MetaProperties(NamedTuple):
+    """The content of `meta.properties`, version 1: which node of which cluster the directory belongs to."""
+
+    cluster_id: str
+    node_id: NodeId
+    directory_id: uuid.UUID
+
+    def format(self) -> bytes:
+        lines = (f"cluster.id={self.cluster_id}", f"directory.id={format_uuid(self.directory_id)}", f"node.id={self.node_id}", "version=1")
+        return ("\n".join(lines) + "\n").encode()
+
+    @classmethod
+    def parse(cls, text: str) -> MetaProperties:
+        pairs = parse_properties(text)
+        if pairs.get("version") != "1":
+            raise ValueError(f"version {pairs.get('version')} is not supported; 1 is needed")
+        try:
+            directory_id = parse_uuid(pairs["directory.id"]) if "directory.id" in pairs else NO_UUID
+            return cls(pairs["cluster.id"], int(pairs["node.id"]), directory_id)
+        except KeyError as missing:
+            raise ValueError(f"{missing.args[0]} is missing") from None

@@ -1,0 +1,116 @@
+"""Reads files that may be damaged, and describes what was found."""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import logging
+from collections.abc import Callable
+from typing import Final, NamedTuple
+
+from raftlog.environment import Files
+from raftlog.errors import StorageError
+
+BLOCK_BYTES: Final = 4096  # A disk loses whole sectors.
+CHUNK_BYTES: Final = 1024 * 1024  # Read at once by a scrub.
+
+KEPT_SUFFIX: Final = ".damaged"  # The last damaged version of a small file, beside it.
+
+MISSING: Final = "it is missing"
+UNREADABLE: Final = "the disk can't read it"
+FLIPPED_BIT: Final = "a bit has flipped"
+CHANGED: Final = "it differs from what the node has written"
+
+# These errors are about the process or the machine. The file may be intact.
+_NO_DAMAGE: Final = (errno.EACCES, errno.EPERM, errno.EROFS, errno.EMFILE, errno.ENFILE, errno.ENOMEM)
+
+logger = logging.getLogger("raftlog.storage.file_damage")  # Operators set its level by this name.
+
+
+class DamagedFile(NamedTuple):
+    """A file that was found damaged or missing. `reason` has no bytes of the file."""
+
+    path: str
+    reason: str
+    is_repaired: bool = False
+
+    def __str__(self) -> str:
+        return f"{self.path} is damaged: {self.reason}"
+
+
+class Content(NamedTuple):
+    """What a file has. `problem` is MISSING, UNREADABLE or None. Unreadable blocks are zeros."""
+
+    data: bytes
+    problem: str | None = None
+
+
+def repaired(path: str, reason: str) -> DamagedFile:
+    """Log a repair, and return it."""
+    logger.warning("%s was damaged (%s), and is repaired", path, reason)
+    return DamagedFile(path, reason, is_repaired=True)
+
+
+def read_content(files: Files, path: str) -> Content:
+    """Read as much of a file as the disk gives. Raises StorageError if the file is not to blame."""
+    if not files.exists(path):
+        return Content(b"", MISSING)
+    try:
+        return Content(files.read(path))
+    except StorageError as error:
+        _raise_unless_damage(error)
+    try:
+        return _read_blocks(files, path)
+    except StorageError as error:
+        _raise_unless_damage(error)
+        return Content(b"", UNREADABLE)
+
+
+def _read_blocks(files: Files, path: str) -> Content:
+    blocks = []
+    problem = None
+    with contextlib.closing(files.open(path)) as file:
+        size_bytes = file.size()
+        for position in range(0, size_bytes, BLOCK_BYTES):
+            try:
+                blocks.append(file.read_at(position, BLOCK_BYTES))
+            except StorageError:
+                blocks.append(bytes(min(BLOCK_BYTES, size_bytes - position)))
+                problem = UNREADABLE
+    return Content(b"".join(blocks), problem)
+
+
+async def read_content_later(files: Files, path: str) -> Content:
+    """As `read_content`, off the event loop and past the page cache. It ends at the first chunk that can't be read."""
+    if not files.exists(path):
+        return Content(b"", MISSING)
+    chunks = []
+    try:
+        with contextlib.closing(files.open(path)) as file:
+            for position in range(0, file.size(), CHUNK_BYTES):
+                chunk = await file.read_at_uncached(position, CHUNK_BYTES)
+                chunks.append(chunk)
+    except StorageError as error:
+        _raise_unless_damage(error)
+        return Content(b"".join(chunks), UNREADABLE)
+    return Content(b"".join(chunks))
+
+
+async def compare_later(files: Files, path: str, written: Callable[[], bytes | None]) -> str | None:
+    """Return why a small file is not what the node has written last, or None if it is.
+
+    `written` returns that content, or None if there is none. It may change while the file is read.
+    """
+    before = written()
+    found = await read_content_later(files, path)
+    if found.problem is None and found.data == before:
+        return None
+    if before is None or written() != before:
+        return None  # The node has just replaced the file.
+    return found.problem or CHANGED
+
+
+def _raise_unless_damage(error: StorageError) -> None:
+    cause = error.__cause__
+    if isinstance(cause, OSError) and cause.errno in _NO_DAMAGE:
+        raise error
