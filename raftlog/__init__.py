@@ -42,7 +42,7 @@ The map of this tree. Imports go downward only. Modules marked PURE decide witho
     compile.py      compiles the hot modules, which is optional    compiled.py       lets a node use the result
     extras.py       packages that only some features need
 
-Words of this tree: `chance` is a source of random numbers. A `decider` is a pure function that answers a request with the records to commit.
+Words of this tree: `rng` is a source of random numbers. A `decider` is a pure function that answers a request with the records to commit.
 A `driver` is the module outside `core` that does the work which a pure module asks for.
 """
 

@@ -151,10 +151,10 @@ class File(Protocol):
     async def read_at_uncached(self, offset: int, size_bytes: int) -> Buffer:
         """As `read_at_cold`, but read the disk itself and leave the page cache as it is, where the system allows that."""
 
-    def can_lend(self) -> bool:
-        """Return False if the system can't tell for this file whether a read would wait for the disk. Then `lend` must not be called."""
+    def supports_zero_copy(self) -> bool:
+        """Return False if the system can't tell for this file whether a read would wait for the disk. Then `zero_copy_range` must not be called."""
 
-    def lend(self, offset: int, size_bytes: int, head: Buffer) -> Records | None:
+    def zero_copy_range(self, offset: int, size_bytes: int, head: Buffer) -> Records | None:
         """Return bytes to be sent without a copy, or None if they are not all in the page cache. They begin with `head`.
 
         The result is empty if too many files have unsent ranges. A range can still be sent after `close`.

@@ -70,7 +70,7 @@ class ChaosCluster:
         `former_python` is the Python of another release's environment. The nodes start with it until `set_release`. Raises ClientError.
         """
         self.directory = directory
-        self.chance = random.Random(seed)
+        self.rng = random.Random(seed)
         self.paused: set[int] = set()
         self._settings = settings
         self._in_racks = in_racks
@@ -244,7 +244,7 @@ class ChaosCluster:
         """Add a part of an unfinished write to each log of a stopped node, as a power cut does if all finished writes are flushed."""
         for directory in sorted((*self.data(node_id).glob("*-*/"), *self.second_disk(node_id).glob("*-*/"))):
             if segments := sorted(directory.glob("*.log")):
-                _append_garbage(segments[-1], self.chance)
+                _append_garbage(segments[-1], self.rng)
 
     def damage(self, node_id: int) -> list[str]:
         """Damage files of a stopped node as a power loss could: only data that was not fsynced. Returns a line for each file."""
@@ -258,10 +258,10 @@ class ChaosCluster:
                 continue
             newest = segments[-1]
             if directory.name.startswith("__cluster_metadata"):
-                _append_garbage(newest, self.chance)  # All its entries were fsynced, so only a partial entry at the end is possible.
+                _append_garbage(newest, self.rng)  # All its entries were fsynced, so only a partial entry at the end is possible.
                 done.append(f"{directory.name}: garbage after the end")
             elif synced.get(directory.name, 0) <= int(newest.stem):
-                done.append(f"{directory.name}: {_damage_end(newest, self.chance)}")
+                done.append(f"{directory.name}: {_damage_end(newest, self.rng)}")
         return done
 
     def close(self) -> None:
@@ -293,25 +293,25 @@ def stored_offsets(checkpoint: Path) -> dict[str, int]:
     return {f"{topic}-{partition}": int(offset) for topic, partition, offset in parts}
 
 
-def _append_garbage(path: Path, chance: random.Random) -> None:
+def _append_garbage(path: Path, rng: random.Random) -> None:
     with path.open("ab") as file:
-        file.write(chance.randbytes(chance.randint(1, 3000)))
+        file.write(rng.randbytes(rng.randint(1, 3000)))
 
 
-def _damage_end(path: Path, chance: random.Random) -> str:
+def _damage_end(path: Path, rng: random.Random) -> str:
     """Cut, overwrite or extend the end of a file. Returns a description."""
     size = path.stat().st_size
-    kind = chance.choice(("cut", "overwritten", "garbage"))
+    kind = rng.choice(("cut", "overwritten", "garbage"))
     if kind == "garbage" or size < 2:
-        _append_garbage(path, chance)
+        _append_garbage(path, rng)
         return "garbage after the end"
-    length = chance.randint(1, min(size, 20_000))
+    length = rng.randint(1, min(size, 20_000))
     with path.open("r+b") as file:
         if kind == "cut":
             file.truncate(size - length)
         else:
             file.seek(size - length)
-            file.write(chance.randbytes(length))
+            file.write(rng.randbytes(length))
     return f"last {length} bytes {kind}"
 
 

@@ -47,54 +47,54 @@ def _target(path: Path, high_watermark: int, *, is_closed: bool) -> Target:
     return Target(path, batches, is_whole_segment=is_closed and len(batches) == len(headers))
 
 
-def corrupt(segments: Mapping[str, list[Target]], chance: random.Random) -> list[str]:
+def corrupt(segments: Mapping[str, list[Target]], rng: random.Random) -> list[str]:
     """Damage one segment of each partition, each in another way. Return a line for each."""
     lines = []
-    kinds = cycle(chance.sample(KINDS, len(KINDS)))
+    kinds = cycle(rng.sample(KINDS, len(KINDS)))
     for (name, targets), kind in zip(sorted(segments.items()), kinds, strict=False):
         whole = [target for target in targets if target.is_whole_segment]
-        target = chance.choice(whole if whole and kind is _cut else targets)
+        target = rng.choice(whole if whole and kind is _cut else targets)
         with target.path.open("r+b") as file:
-            lines.append(f"{name}/{target.path.name}: {kind(file, target, chance)}")
+            lines.append(f"{name}/{target.path.name}: {kind(file, target, rng)}")
     return lines
 
 
-def _flip_in_records(file: BinaryIO, target: Target, chance: random.Random) -> str:
-    batch = chance.choice(target.batches)
-    position = chance.choice(batch[HEADER_BYTES:] or batch)
-    _flip(file, position, chance)
+def _flip_in_records(file: BinaryIO, target: Target, rng: random.Random) -> str:
+    batch = rng.choice(target.batches)
+    position = rng.choice(batch[HEADER_BYTES:] or batch)
+    _flip(file, position, rng)
     return f"flipped a bit in a record, at byte {position}"
 
 
-def _flip_in_header(file: BinaryIO, target: Target, chance: random.Random) -> str:
+def _flip_in_header(file: BinaryIO, target: Target, rng: random.Random) -> str:
     """Choose among the fields that the CRC does not cover."""
-    position = chance.choice(chance.choice(target.batches)[:CRC_START])
-    _flip(file, position, chance)
+    position = rng.choice(rng.choice(target.batches)[:CRC_START])
+    _flip(file, position, rng)
     return f"flipped a bit in a header, at byte {position}"
 
 
-def _zero_block(file: BinaryIO, target: Target, chance: random.Random) -> str:
+def _zero_block(file: BinaryIO, target: Target, rng: random.Random) -> str:
     end = target.batches[-1].stop
-    position = chance.randrange(0, end, BLOCK_BYTES)
+    position = rng.randrange(0, end, BLOCK_BYTES)
     file.seek(position)
     file.write(bytes(min(BLOCK_BYTES, end - position)))
     return f"zeroed the block at byte {position}"
 
 
-def _cut(file: BinaryIO, target: Target, chance: random.Random) -> str:
+def _cut(file: BinaryIO, target: Target, rng: random.Random) -> str:
     if not target.is_whole_segment:  # The rest of the file may be the only copy of new records.
-        return _zero_block(file, target, chance)
-    batch = chance.choice(target.batches)
-    position = chance.choice((batch.start, chance.choice(batch)))
+        return _zero_block(file, target, rng)
+    batch = rng.choice(target.batches)
+    position = rng.choice((batch.start, rng.choice(batch)))
     file.truncate(position)
     return f"cut the file at byte {position}"
 
 
-def _flip(file: BinaryIO, position: int, chance: random.Random) -> None:
+def _flip(file: BinaryIO, position: int, rng: random.Random) -> None:
     file.seek(position)
     (byte,) = file.read(1)
     file.seek(position)
-    file.write(bytes([byte ^ (1 << chance.randrange(8))]))
+    file.write(bytes([byte ^ (1 << rng.randrange(8))]))
 
 
 KINDS: Final[tuple[Callable[[BinaryIO, Target, random.Random], str], ...]] = (_flip_in_records, _flip_in_header, _zero_block, _cut)

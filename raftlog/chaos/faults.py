@@ -40,7 +40,7 @@ class Faults:
         watch: TopicWatch,
         timeline: Timeline,
         *,
-        chance: random.Random,
+        rng: random.Random,
         log: Callable[[str], None],
         sleep: Callable[[float], None],
         replace_clients: Callable[[], None],
@@ -49,7 +49,7 @@ class Faults:
         moves: Moves,
     ) -> None:
         self.cluster, self.watch, self.timeline = cluster, watch, timeline
-        self._chance, self._log, self._sleep = chance, log, sleep
+        self._rng, self._log, self._sleep = rng, log, sleep
         self._replace_clients, self._elect, self._moves = replace_clients, elect, moves
         self._read_followers = read_followers
         self._chosen: list[int] = []
@@ -123,14 +123,12 @@ class Faults:
                 read = {node_id: count for node_id, count in self._read_followers().items() if node_id in running}
                 return [max(sorted(read), key=lambda node_id: read[node_id])] if read else []
             case "random":
-                return [self._chance.choice(running)] if running else []
+                return [self._rng.choice(running)] if running else []
             case "majority":
-                return sorted(self._chance.sample(running, majority)) if len(running) >= majority else []
+                return sorted(self._rng.sample(running, majority)) if len(running) >= majority else []
             case "majority-with-controller":
                 others = [node_id for node_id in running if node_id not in known_controller]
-                return (
-                    sorted(known_controller + self._chance.sample(others, majority - 1)) if known_controller and len(others) >= majority - 1 else []
-                )
+                return sorted(known_controller + self._rng.sample(others, majority - 1)) if known_controller and len(others) >= majority - 1 else []
         kind, _, number = str(wanted).partition(":")
         if kind == "leader" and number.isdigit() and int(number) < len(view.partitions):
             leader = view.partitions[int(number)].leader
@@ -343,7 +341,7 @@ class Faults:
                 raise ClientError(f"node {node_id} has no committed records")
             self._sleep(0.5)
         self._corrupted.add(node_id)
-        for line in corrupt(segments, self._chance):
+        for line in corrupt(segments, self._rng):
             self._log(f"corrupted node {node_id}: {line}")
 
     def do_scrub(self) -> None:

@@ -50,9 +50,9 @@ class Slowness:
     jitter_s: float = 0.0
     loss: float = 0.0
 
-    def sample_s(self, chance: random.Random) -> float:
-        lost = LOSS_DELAY_S if chance.random() < self.loss else 0.0
-        return max(0.0, self.delay_s + chance.uniform(-self.jitter_s, self.jitter_s)) + lost
+    def sample_s(self, rng: random.Random) -> float:
+        lost = LOSS_DELAY_S if rng.random() < self.loss else 0.0
+        return max(0.0, self.delay_s + rng.uniform(-self.jitter_s, self.jitter_s)) + lost
 
 
 class Direction:
@@ -68,7 +68,7 @@ class Network:
     """The faults on the links between nodes, applied by an event loop in a thread of its own. The methods are thread-safe."""
 
     def __init__(self, *, seed: int) -> None:
-        self._chance = random.Random(seed)
+        self._rng = random.Random(seed)
         self._directions: dict[tuple[int, int, str], Direction] = {}
         self._loop = new_loop()
         self._thread = threading.Thread(target=self._loop.run_forever, name="links", daemon=True)
@@ -187,7 +187,7 @@ class Links(Network):
                     chunk = await reader.read(CHUNK_BYTES)
                 except OSError:
                     chunk = b""
-                due_s = max(due_s, loop.time() + direction.slowness.sample_s(self._chance))  # TCP keeps the order.
+                due_s = max(due_s, loop.time() + direction.slowness.sample_s(self._rng))  # TCP keeps the order.
                 await queue.put((due_s, chunk))
                 if not chunk:
                     return

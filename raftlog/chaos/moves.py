@@ -20,19 +20,19 @@ PAUSE_S: Final = 0.2
 class Moves:
     """The moves of one topic. `sleep` waits while the run continues."""
 
-    def __init__(self, topic: str, *, nodes: Sequence[int], brokers: Brokers, sleep: Callable[[float], None], chance: random.Random) -> None:
+    def __init__(self, topic: str, *, nodes: Sequence[int], brokers: Brokers, sleep: Callable[[float], None], rng: random.Random) -> None:
         self._topic = topic
         self._nodes = nodes
         self._brokers = brokers
         self._sleep = sleep
-        self._chance = chance
+        self._rng = rng
         self._targets: dict[TopicPartition, tuple[int, ...]] = {}
         self._throttled = False
 
     def begin(self, *, throttle_bytes_per_s: int | None) -> dict[TopicPartition, tuple[int, ...]]:
         """Start to move every partition to random nodes, as many as it has replicas. Returns the new replicas."""
         before = self._replicas()
-        targets = {key: tuple(self._chance.sample(self._nodes, len(replicas))) for key, replicas in before.items()}
+        targets = {key: tuple(self._rng.sample(self._nodes, len(replicas))) for key, replicas in before.items()}
         if throttle_bytes_per_s is not None:
             Throttles(self._brokers).limit({key: (before[key], targets[key]) for key in targets}, throttle_bytes_per_s)
             self._throttled = True

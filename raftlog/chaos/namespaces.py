@@ -118,9 +118,9 @@ class Namespaces(Network):
             self._deliver(target, packet)
             return
         slowness = direction.slowness
-        if not direction.open.is_set() or self._chance.random() < slowness.loss:
+        if not direction.open.is_set() or self._rng.random() < slowness.loss:
             return
-        delay_s = slowness.delay_s + self._chance.uniform(-slowness.jitter_s, slowness.jitter_s)
+        delay_s = slowness.delay_s + self._rng.uniform(-slowness.jitter_s, slowness.jitter_s)
         self._due_s[key] = max(self._due_s.get(key, 0.0), self._loop.time() + max(0.0, delay_s))
         self._loop.call_at(self._due_s[key], self._deliver, target, packet)
 

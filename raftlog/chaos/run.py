@@ -160,13 +160,13 @@ class ChaosRun:
                 self.cluster,
                 self.watch,
                 self.timeline,
-                chance=random.Random(options.seed),
+                rng=random.Random(options.seed),
                 log=self.log,
                 sleep=self.sleep,
                 replace_clients=self.fleet.replace_all,
                 elect=lambda: connect(ElectionAdmin, brokers).elect_leaders(on_error=lambda *_: None),  # A preferred leader may be down.
                 read_followers=lambda: self.reader.rack_reads.followers(since_ns=time.monotonic_ns() - int(READ_LATELY_S * NS_PER_S)),
-                moves=Moves(self.topic, nodes=list(self.cluster.nodes), brokers=brokers, sleep=self.sleep, chance=random.Random(options.seed)),
+                moves=Moves(self.topic, nodes=list(self.cluster.nodes), brokers=brokers, sleep=self.sleep, rng=random.Random(options.seed)),
             )
 
     def _racks(self) -> list[str]:
@@ -253,20 +253,20 @@ class ChaosRun:
                 moments["cure"] = time.monotonic_ns()
         measured_ns = moments.get(scenario.measure, began_ns)
         faults.heal_all()
-        cured_s = time.monotonic()
+        healed_s = time.monotonic()
         took_s = self._wait_resumed(measured_ns, limit_s=scenario.writes_resume_within_s)
-        in_sync_s = self._wait_in_sync(cured_s)
+        in_sync_s = self._wait_in_sync(healed_s)
         if scenario.measure == "fault" and took_s is not None:
             took_s = self.reader.longest_silence_s(self.partitions, since_ns=measured_ns)
         self._note_resumption(scenario, measured_ns, took_s, in_sync_s)
         if scenario.reads_resume_within_s is not None:
-            self._check_reads(scenario.name, measured_ns=measured_ns, cured_ns=int(cured_s * NS_PER_S), limit_s=scenario.reads_resume_within_s)
+            self._check_reads(scenario.name, measured_ns=measured_ns, healed_ns=int(healed_s * NS_PER_S), limit_s=scenario.reads_resume_within_s)
 
-    def _check_reads(self, name: str, *, measured_ns: int, cured_ns: int, limit_s: float) -> None:
+    def _check_reads(self, name: str, *, measured_ns: int, healed_ns: int, limit_s: float) -> None:
         """Check at the end of a round that consumers read from all followers, and how long they could not read. See Scenario."""
         reads, racks, in_sync_ns = self.reader.rack_reads, self._racks(), time.monotonic_ns()
         deadline_s = time.monotonic() + limit_s
-        while (unread := self._unread(in_sync_ns)) or not reads.have_all_read(racks, self.partitions, since_ns=cured_ns):
+        while (unread := self._unread(in_sync_ns)) or not reads.have_all_read(racks, self.partitions, since_ns=healed_ns):
             if time.monotonic() > deadline_s:
                 break
             self.sleep(TICK_S)
@@ -312,13 +312,13 @@ class ChaosRun:
             self.sleep(TICK_S)
         return took_s
 
-    def _wait_in_sync(self, cured_s: float) -> float | None:
+    def _wait_in_sync(self, healed_s: float) -> float | None:
         assert self.watch is not None
-        while not self.watch.agree_since(cured_s):
-            if time.monotonic() > cured_s + IN_SYNC_WITHIN_S:
+        while not self.watch.agree_since(healed_s):
+            if time.monotonic() > healed_s + IN_SYNC_WITHIN_S:
                 return None
             self.sleep(TICK_S)
-        return time.monotonic() - cured_s
+        return time.monotonic() - healed_s
 
     # --- after ---
 

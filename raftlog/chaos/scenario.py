@@ -183,7 +183,7 @@ def _step(raw: dict[str, Any]) -> Step:
     return Step(after_s, do, raw)
 
 
-def random_rounds(scenarios: Sequence[Scenario], chance: random.Random, *, nodes: int, in_namespaces: bool = False) -> Iterator[Scenario]:
+def random_rounds(scenarios: Sequence[Scenario], rng: random.Random, *, nodes: int, in_namespaces: bool = False) -> Iterator[Scenario]:
     """Choose random scenarios that fit the number of nodes, the network and the system, without racks, upgrades and corruption.
 
     The result is endless. Pauses are made longer or shorter, and some rounds also have slow links.
@@ -195,11 +195,11 @@ def random_rounds(scenarios: Sequence[Scenario], chance: random.Random, *, nodes
     )
     suitable = [scenario for scenario in able if (in_namespaces or not scenario.needs_namespaces) and scenario.why_impossible is None]
     while True:
-        scenario = chance.choice(suitable)
-        steps = [Step(round(step.after_s * chance.uniform(0.5, 1.5), 2), step.do, step.arguments) for step in scenario.steps]
+        scenario = rng.choice(suitable)
+        steps = [Step(round(step.after_s * rng.uniform(0.5, 1.5), 2), step.do, step.arguments) for step in scenario.steps]
         limit_s = scenario.writes_resume_within_s
-        if chance.random() < SLOW_ROUNDS_SHARE:
-            steps.insert(0, Step(0.0, "slow", {"delay_ms": chance.randint(5, 60), "jitter_ms": chance.randint(0, 40)}))
+        if rng.random() < SLOW_ROUNDS_SHARE:
+            steps.insert(0, Step(0.0, "slow", {"delay_ms": rng.randint(5, 60), "jitter_ms": rng.randint(0, 40)}))
             steps.append(Step(1.0, "heal"))
             limit_s *= 2
         yield Scenario(scenario.name, scenario.title, scenario.about, tuple(steps), limit_s, scenario.measure, scenario.nodes_min, scenario.minutes)

@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 from raftlog.client.errors import InvalidArgument, file_error
 from raftlog.core.archive.catalog import Catalog
 from raftlog.core.archive.objects import key_of
-from raftlog.core.archive.segments import RemoteName
+from raftlog.core.archive.segments import ArchiveName
 from raftlog.core.log.epochs import EpochCache
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.datadir.stored import PartitionFiles, Segment, begins_inside, partitions_in, read_metadata
@@ -219,7 +219,7 @@ def _uploaded(log: PartitionFiles, candidates: list[_Candidate], catalog: Catalo
     id_path = f"{log.path}/{checkpoints.PARTITION_METADATA}"
     topic_id = checkpoints.read(files, id_path, checkpoints.parse_partition_metadata)
     epochs = checkpoints.read(files, f"{log.path}/{checkpoints.LEADER_EPOCHS}", EpochCache.from_text)
-    remote = catalog.of(RemoteName(log.topic, topic_id, _name_of(log).partition))
+    remote = catalog.of(ArchiveName(log.topic, topic_id, _name_of(log).partition))
     log_start = _read_offsets(Path(log.path).parent, checkpoints.LOG_STARTS).get(_name_of(log), 0)
     for candidate in candidates:
         uploads = []

@@ -95,8 +95,8 @@ def to_kafka(config: Path) -> Examined:
     texts = _read(config)
     settings = load(_text(config))
     identity, image = _examine(settings)
-    tiering = plugin_settings.for_kafka(_settings_of_kafka(texts, settings), settings, image)
-    converted = tiering.settings
+    translation = plugin_settings.for_kafka(_settings_of_kafka(texts, settings), settings, image)
+    converted = translation.settings
     own = sorted(name for name in texts if name.startswith(OWN_SETTINGS) and name not in plugin_settings.TRANSLATED)
     left_out = [f"these settings have no meaning in Kafka, so they are left out: {', '.join(own)}"] if own else []
     in_files = (*_commas(settings), *_small_segments(settings, image), *_outdated_vote(settings, image), *_open_transaction(settings))
@@ -108,8 +108,8 @@ def to_kafka(config: Path) -> Examined:
         cluster_id=identity.cluster_id,
         node_id=identity.node_id,
         directories=_directories(settings),
-        obstacles=(*in_files, *tiering.obstacles, *gaps),
-        notes=(*left_out, *tiering.notes, *later_gaps),
+        obstacles=(*in_files, *translation.obstacles, *gaps),
+        notes=(*left_out, *translation.notes, *later_gaps),
         settings=converted,
         text=in_ascii(edit_properties(_text(config), dict.fromkeys(texts) | converted)),
     )
@@ -118,8 +118,8 @@ def to_kafka(config: Path) -> Examined:
 def from_kafka(config: Path) -> Examined:
     """Examine a node of Apache Kafka that raftlog will run. Raises CannotMigrate, ConfigError."""
     present = _read(config)
-    tiering = plugin_settings.for_raftlog(present)
-    texts, notes = tiering.settings, tiering.notes
+    translation = plugin_settings.for_raftlog(present)
+    texts, notes = translation.settings, translation.notes
     unknown = sorted(name for name in texts if key_of(name) is None or name == PROVIDERS)
     if unknown:
         notes.append(f"these settings have no meaning in raftlog, so they are left out: {', '.join(unknown)}")
@@ -127,7 +127,7 @@ def from_kafka(config: Path) -> Examined:
     provided = _provided(kept, providers=texts.get(PROVIDERS, ""))
     variables = {name: os.environ[variable_of(name)] for name in provided if name in KEYS and variable_of(name) in os.environ}
     notes += [f"{name} is left out: start the node with the variable {variable_of(name)}, as it is set now" for name in variables]
-    obstacles = [*tiering.obstacles, *(_needs_value(name, kept[name]) for name in provided if name not in variables)]
+    obstacles = [*translation.obstacles, *(_needs_value(name, kept[name]) for name in provided if name not in variables)]
     kept = {name: text for name, text in kept.items() if name not in variables}
     try:
         settings = load(overrides=kept | variables)
@@ -144,7 +144,7 @@ def from_kafka(config: Path) -> Examined:
     notes += _without_effect({*settings.ignored, *(name for name in stored if name not in KEYS and listener_key(name) is None)})
     if "log.dirs" not in variables:
         kept["log.dirs"] = join_list(_directories(settings))
-    completed = plugin_settings.Translation(kept) if tiering.obstacles else plugin_settings.with_metadata(kept, settings, image)
+    completed = plugin_settings.Translation(kept) if translation.obstacles else plugin_settings.with_metadata(kept, settings, image)
     try:
         old = old_messages_in(_directories(settings))
     except OSError as error:

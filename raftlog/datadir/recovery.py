@@ -23,12 +23,12 @@ from raftlog.ids import METADATA_TOPIC, NO_NODE, NodeId, Offset, TopicId
 from raftlog.network.listener import OsNetwork
 from raftlog.network.peer_login import PeerLogin
 from raftlog.network.peers import PeerConnection
-from raftlog.quorum.peers.handshake import QUESTION_TIMEOUT_MS, ask_standing
+from raftlog.quorum.peers.handshake import QUESTION_TIMEOUT_MS, ask_log_status
 from raftlog.quorum.repair.lineage import copy_path
 from raftlog.quorum.repair.recovered import Recovery, RecoveryRefused, ask_all
 from raftlog.quorum.repair.recovery import remove_former_log, undo_recovery, write_recovered_log
 from raftlog.quorum.repair.stored_log import StoredLog, read_stored_log, wholly_lost_log
-from raftlog.quorum.states import Standing
+from raftlog.quorum.states import MetadataLogStatus
 from raftlog.quorum.voter_set import Address, VoterSet, addresses_of_settings, member_of_settings, voters_of_settings
 from raftlog.storage.disk.files import OsFiles
 from raftlog.storage.side_files import checkpoints, inventory
@@ -119,7 +119,7 @@ async def plan_recovery(nodes: Sequence[StoredNode], network: Network | None = N
     answers = await _ask(settings, network or OsNetwork(), addresses, cluster_id=cluster_id)
     found = _merged(voters, answers, [_found_in(*each) for each in logs if each[0].settings.is_controller])
     for answer in answers.values():
-        if isinstance(answer, Standing) and answer.leader_id != NO_NODE:
+        if isinstance(answer, MetadataLogStatus) and answer.leader_id != NO_NODE:
             return Plan(found, f"the quorum is not lost: node {answer.leader_id} is the active controller")
     able = sorted(each.node_id for each in found if each.may_vote)
     if voters.is_majority(able):
@@ -208,14 +208,14 @@ def _cluster_id(nodes: Sequence[StoredNode]) -> str:
     return clusters.pop()
 
 
-async def _ask(settings: Settings, network: Network, addresses: Sequence[Address], *, cluster_id: str) -> dict[Address, Standing | str]:
+async def _ask(settings: Settings, network: Network, addresses: Sequence[Address], *, cluster_id: str) -> dict[Address, MetadataLogStatus | str]:
     """Ask the controllers, with the login that this node has for them."""
     login = PeerLogin(settings, settings.controller_listener_names[0])
 
-    async def ask(address: Address) -> Standing:
+    async def ask(address: Address) -> MetadataLogStatus:
         host, port = address.host, address.port
         connection = await PeerConnection.open(network, host, port, client_id="raftlog-recovery", timeout_ms=QUESTION_TIMEOUT_MS, login=login)
-        return await ask_standing(connection, cluster_id=cluster_id, node_id=settings.node_id)
+        return await ask_log_status(connection, cluster_id=cluster_id, node_id=settings.node_id)
 
     answers = await ask_all(ask, addresses)
     await asyncio.sleep(0)  # The connections close.
@@ -247,7 +247,7 @@ def _found_in(node: StoredNode, log: StoredLog) -> Found:
     return Found(node.settings.node_id, node.directory, *log.whole, log.may_vote, log.problem, is_damaged=bool(log.gaps))
 
 
-def _merged(voters: VoterSet, answers: Mapping[Address, Standing | str], stored: Sequence[Found]) -> list[Found]:
+def _merged(voters: VoterSet, answers: Mapping[Address, MetadataLogStatus | str], stored: Sequence[Found]) -> list[Found]:
     """Return what is known of each controller. Its files override its answer."""
     found = {}
     for voter in voters.members:
@@ -255,18 +255,18 @@ def _merged(voters: VoterSet, answers: Mapping[Address, Standing | str], stored:
         problem = answer if isinstance(answer, str) else f"node {answer.node_id} is at its address"
         found[voter.node_id] = Found(voter.node_id, f"{address.host}:{address.port}", problem=problem)
     for address, answer in answers.items():
-        if isinstance(answer, Standing):
+        if isinstance(answer, MetadataLogStatus):
             place, may_vote = f"{address.host}:{address.port}", answer.end_offset > 0 and not answer.has_lost_log
             found[answer.node_id] = Found(answer.node_id, place, answer.epoch, answer.end_offset if answer.end_offset >= 0 else None, may_vote)
     found |= {each.node_id: each for each in sorted(stored, key=lambda each: (each.epoch, each.end_offset))}
     return [found[node_id] for node_id in sorted(found)]
 
 
-def _check_is_most_complete(node: StoredNode, log: StoredLog, found: Sequence[Found], answers: Mapping[Address, Standing | str]) -> None:
+def _check_is_most_complete(node: StoredNode, log: StoredLog, found: Sequence[Found], answers: Mapping[Address, MetadataLogStatus | str]) -> None:
     """Raises RecoveryRefused."""
     node_id = node.settings.node_id
     for answer in answers.values():
-        if isinstance(answer, Standing) and answer.end_offset < 0:
+        if isinstance(answer, MetadataLogStatus) and answer.end_offset < 0:
             raise RecoveryRefused(f"node {answer.node_id} runs an older release, which does not tell how far its log goes: upgrade it or stop it")
     best = max((each for each in found if each.end_offset), key=lambda each: (each.epoch, each.end_offset), default=None)
     if best is not None and (best.epoch, best.end_offset or 0) > log.whole:

@@ -24,7 +24,7 @@ from raftlog.ids import LeaderEpoch, Offset, ProducerId, TopicPartition
 from raftlog.protocol.batches import BatchHeader, Record
 from raftlog.protocol.control_records import ControlType, control_type_of
 from raftlog.storage.directories import set_aside_logs
-from raftlog.storage.directories.set_aside_logs import Aside
+from raftlog.storage.directories.set_aside_logs import SetAsideInfo
 from raftlog.storage.disk.files import OsFiles
 from raftlog.storage.segments.scanning import Scan
 from raftlog.system.files import absolute_path, native_path, open_file
@@ -35,15 +35,15 @@ Batches = Iterable[tuple[BatchHeader, memoryview]]
 GAPS_SHOWN_MAX: Final = 5
 
 
-class StoredAside(NamedTuple):
+class StoredSetAside(NamedTuple):
     """A directory with records that were set aside."""
 
     path: str
-    about: Aside
+    about: SetAsideInfo
     is_restored: bool
 
     @classmethod
-    def at(cls, path: str) -> StoredAside:
+    def at(cls, path: str) -> StoredSetAside:
         """Raises StorageError if it is no such directory."""
         path, files = absolute_path(path), OsFiles()
         if not os.path.isdir(native_path(path)):
@@ -52,13 +52,13 @@ class StoredAside(NamedTuple):
             raise StorageError(f"{path} has no records that were set aside; `raftlog doctor` names the directories that have")
         return cls(path, set_aside_logs.read(files, path, now_ms=time.time_ns() // 1_000_000), set_aside_logs.is_restored(files, path))
 
-    def siblings(self) -> list[StoredAside]:
+    def siblings(self) -> list[StoredSetAside]:
         """Return all directories of this partition in the same place that can be read."""
         found = []
         with contextlib.suppress(StorageError):
             for path in paths_in(os.path.dirname(self.path)):
                 with contextlib.suppress(StorageError):
-                    found.append(StoredAside.at(path))
+                    found.append(StoredSetAside.at(path))
         return [each for each in found if each.about.name == self.about.name]
 
     def batches(self, damages: dict[str, str]) -> Batches:
@@ -105,13 +105,13 @@ class StoredAside(NamedTuple):
 
 
 def discard_records(
-    directories: Iterable[str], *, confirm: Callable[[str], object], on_deleted: Callable[[StoredAside], object] | None = None
+    directories: Iterable[str], *, confirm: Callable[[str], object], on_deleted: Callable[[StoredSetAside], object] | None = None
 ) -> None:
     """Delete directories with records that were set aside. Raises StorageError before it deletes anything if one is another directory.
 
     If some records were not restored, `confirm` gets a question first, and must raise an error to refuse.
     """
-    found = list({stored.path: stored for stored in map(StoredAside.at, directories)}.values())
+    found = list({stored.path: stored for stored in map(StoredSetAside.at, directories)}.values())
     if unrestored := [stored for stored in found if not stored.is_restored]:
         size = size_text(sum(stored.about.size_bytes for stored in unrestored))
         confirm(f"Delete {size} of records that were not restored? They may be the last copy.")
@@ -154,7 +154,7 @@ class _Seen(NamedTuple):
 class Restoration:
     """Call `see` with the batches of the target, then write what `missing` yields. Keeps about 200 bytes for each record in memory."""
 
-    def __init__(self, stored: StoredAside, *, is_compacted: bool, batch_mib_max: int) -> None:
+    def __init__(self, stored: StoredSetAside, *, is_compacted: bool, batch_mib_max: int) -> None:
         """Read the files once. Raises OSError, CorruptMessage, MessageTooLarge."""
         self._batch_mib_max = batch_mib_max
         self.counts = Counts()

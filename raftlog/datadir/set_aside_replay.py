@@ -21,7 +21,7 @@ from raftlog.ids import BROKERS_TOPICS, TopicPartition, format_uuid
 from raftlog.protocol.batches import BatchHeader, Compression, Record
 from raftlog.text.display import counted
 
-from .set_aside_records import Counts, Restoration, StoredAside, fingerprint
+from .set_aside_records import Counts, Restoration, StoredSetAside, fingerprint
 from .unpacking import UNPACKED_MIB_MAX
 
 BATCH_BYTES_MAX: Final = 256 * 1024
@@ -56,7 +56,7 @@ def restore_records(
     Records of transactions without a known end are a problem, unless `write_open_transactions` is True or False.
     `on_restored` gets each result at once. `warn` is told of created topics and skipped directories.
     """
-    given = sorted(map(StoredAside.at, directories), key=lambda each: each.about.time_ms)  # Names have no order.
+    given = sorted(map(StoredSetAside.at, directories), key=lambda each: each.about.time_ms)  # Names have no order.
     restorer = Restorer(brokers, given, warn, batch_mib_max=batch_mib_max or UNPACKED_MIB_MAX)
     results = []
     for stored in given:
@@ -85,7 +85,7 @@ def restore_records(
     return results
 
 
-def target_of(stored: StoredAside, topic: str | None, partition: int | None) -> TopicPartition:
+def target_of(stored: StoredSetAside, topic: str | None, partition: int | None) -> TopicPartition:
     """Return where the records go: by default to the partition that had them."""
     own = stored.about.name
     if topic is None and own.topic in BROKERS_TOPICS:
@@ -96,14 +96,14 @@ def target_of(stored: StoredAside, topic: str | None, partition: int | None) -> 
 class Restorer:
     """Restores the `given` directories one after the other. `tell` gets a line for each topic that is created or extended."""
 
-    def __init__(self, brokers: Brokers, given: Sequence[StoredAside], tell: Callable[[str], object], *, batch_mib_max: int) -> None:
+    def __init__(self, brokers: Brokers, given: Sequence[StoredSetAside], tell: Callable[[str], object], *, batch_mib_max: int) -> None:
         self._given = given
         self._batch_mib_max = batch_mib_max
         self._brokers = brokers
         self._tell = tell
         self._restamped: dict[TopicPartition, Counter[bytes]] = defaultdict(Counter)  # Written to topics with LogAppendTime.
 
-    def restore(self, stored: StoredAside, target: TopicPartition, *, with_undecided: bool) -> tuple[Counts, dict[str, str]]:
+    def restore(self, stored: StoredSetAside, target: TopicPartition, *, with_undecided: bool) -> tuple[Counts, dict[str, str]]:
         """Write the records that the target lacks. Return their counts, and the damage of files. Raises ClientError, CorruptMessage, OSError."""
         topic_id = self._prepare(target, may_extend=target == stored.about.name)
         configs = {each.name: each.value for each in describe_configs(self._brokers, Resource(TOPIC, target.topic), CONFIGS)}
@@ -128,7 +128,7 @@ class Restorer:
                 self._restamped[target].update(map(fingerprint, records))
         return restoration.counts, restoration.damages
 
-    def _others(self, stored: StoredAside) -> set[bytes]:
+    def _others(self, stored: StoredSetAside) -> set[bytes]:
         """Return the fingerprints of the records in the other known directories of the same partition."""
         others = {each.path: each for each in (*self._given, *stored.siblings()) if each.about.name == stored.about.name and each.path != stored.path}
         return {mark for each in others.values() for mark in each.fingerprints(batch_mib_max=self._batch_mib_max)}

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from raftlog.config.node import Settings
 from raftlog.config.topic import TopicConfig
-from raftlog.core.archive.segments import RemoteName
+from raftlog.core.archive.segments import ArchiveName
 from raftlog.core.log.epochs import EpochCache
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.datadir.stored import PartitionFiles, partitions_in
@@ -57,7 +57,7 @@ def _gap_ends(directories: Sequence[str]) -> dict[TopicName, dict[int, Offset]]:
             paths = f"{log.path}/{checkpoints.PARTITION_METADATA}", f"{log.path}/{checkpoints.LEADER_EPOCHS}"
             if log.topic not in topics or not all(map(files.exists, paths)):
                 continue
-            remote = catalog.of(RemoteName(log.topic, checkpoints.read(files, paths[0], checkpoints.parse_partition_metadata), _index(log)))
+            remote = catalog.of(ArchiveName(log.topic, checkpoints.read(files, paths[0], checkpoints.parse_partition_metadata), _index(log)))
             epochs = checkpoints.read(files, paths[1], EpochCache.from_text)
             bases = (int(stem) for segment in log.segments if (stem := Path(segment.path).stem).isdecimal())
             start_offset = max(min(bases, default=0), starts.get(TopicPartition(log.topic, _index(log)), 0))

@@ -35,13 +35,13 @@ def set_aside_in_cluster(session: Session, brokers: Brokers, facts: Facts) -> li
 
 def set_aside_in_directory(place: Path, image: Any, damages: list[Damage]) -> SetAside:
     """`image` is the metadata in the node's files. Raises OSError, StorageError."""
-    from raftlog.datadir.set_aside_records import StoredAside, paths_in
+    from raftlog.datadir.set_aside_records import StoredSetAside, paths_in
     from raftlog.datadir.stored import identity_of
 
     kept = []
     for path in paths_in(str(place)):
         try:
-            stored = StoredAside.at(path)
+            stored = StoredSetAside.at(path)
         except StorageError as error:
             damages.append(Damage(str(error), "The directory has records that were set aside. The node leaves it alone.", path=path))
             continue

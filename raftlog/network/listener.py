@@ -16,7 +16,7 @@ from raftlog.environment import ConnectionSlots, ListeningSocket, Network
 from raftlog.errors import ConfigError, RaftlogError
 from raftlog.network.address_limits import AddressLimits
 from raftlog.network.addresses import host_of, socket_problem
-from raftlog.network.connection import Dispatcher, Express, ServerConnection
+from raftlog.network.connection import Dispatcher, FastPath, ServerConnection
 from raftlog.network.connection_budget import screen
 from raftlog.network.gate import Gate
 from raftlog.network.latencies import Latencies
@@ -47,7 +47,7 @@ class Listener:
         metadata: Metadata = MetadataImage,
         wall_ms: WallTime = MACHINE_TIME,
         pause_ms_of: Callable[[str], int] = lambda host: 0,
-        express: Express | None = None,
+        fast_path: FastPath | None = None,
         slots: ConnectionSlots | None = None,
     ) -> None:
         """`metadata` returns the newest image, which has the users. Their delegation tokens expire by `wall_ms`.
@@ -63,7 +63,7 @@ class Listener:
         self._metadata = metadata
         self._wall_ms = wall_ms
         self._pause_ms_of = pause_ms_of
-        self._express = express
+        self._fast_path = fast_path
         self._slots = slots
         self._gate: Gate | None = None  # None for PLAINTEXT.
         self._refusals = Refusals(listener_name)
@@ -140,7 +140,7 @@ class Listener:
             listener_name=self._name,
             size_bytes_max=self._settings.socket_request_max_bytes,
             latencies=self.latencies,
-            express=self._express,
+            fast_path=self._fast_path,
             on_open=self._opened,
             on_lost=self._lost,
             on_refused=self._refusals.log,

@@ -32,7 +32,7 @@ from raftlog.quorum.repair.recovered import RecoveredNode
 from raftlog.quorum.repair.stored_log import read_stored_log
 from raftlog.quorum.repeating import repeat
 from raftlog.quorum.scrubbing import Scrub
-from raftlog.quorum.states import CommittedBatch, Leadership, SnapshotId, Standing, StateMachine, VoterProgress
+from raftlog.quorum.states import CommittedBatch, Leadership, MetadataLogStatus, SnapshotId, StateMachine, VoterProgress
 from raftlog.quorum.voter import Voter
 from raftlog.quorum.voter_set import Address, Member, VoterSet, member_of_settings, voters_of_settings
 from raftlog.slices import in_slices
@@ -100,7 +100,7 @@ class Quorum:
         self._identity = identity.VoterIdentity(environment.files, directory)
         self._links = Links(
             network=environment.network,
-            chance=environment.random,
+            rng=environment.random,
             cluster_id=cluster_id,
             node_id=settings.node_id,
             identity=self._identity,
@@ -121,7 +121,7 @@ class Quorum:
             send=self._links.send,
             now_s=lambda: self._loop.time(),
             wall_ms=environment.clock.wall_ms,
-            chance=environment.random,
+            rng=environment.random,
             timing=Timing.of(settings.controller_quorum_election_timeout_ms),
             sizes=Sizes(snapshot_bytes=snapshot_bytes, segment_bytes=min(SEGMENT_BYTES, snapshot_bytes // 2)),
             on_returned=self._identity.returned,
@@ -138,7 +138,7 @@ class Quorum:
             directory,
             node_id=settings.node_id,
             listed=voters,
-            chance=environment.random,
+            rng=environment.random,
             wall_ms=environment.clock.wall_ms,
         )
         self._unreported: list[DamagedFile] = []  # Found by the start. The next scrub returns it.
@@ -273,13 +273,13 @@ class Quorum:
         return Leadership(NO_NODE, known.epoch, False) if self._is_stopped else known
 
     @property
-    def standing(self) -> Standing | None:
+    def log_status(self) -> MetadataLogStatus | None:
         """How far this node's log goes. None while it is being read."""
         if not self._is_loaded:
             return None
         journal = self._voter.journal
         may_lack_log = self._identity.has_lost_log or (journal.end_offset == 0 and (self._is_accepted or self._has_met_all))
-        return Standing(self._settings.node_id, self.leadership.leader_id, journal.entries[-1][2], journal.end_offset, may_lack_log)
+        return MetadataLogStatus(self._settings.node_id, self.leadership.leader_id, journal.entries[-1][2], journal.end_offset, may_lack_log)
 
     @property
     def high_watermark(self) -> Offset:

@@ -47,7 +47,7 @@ class VoterProgress(Struct, frozen=True):
     last_caught_up_ms: int
 
 
-class Standing(Struct, frozen=True):
+class MetadataLogStatus(Struct, frozen=True):
     """What a controller says about its metadata log. `end_offset` is -1 if its release does not tell."""
 
     node_id: NodeId

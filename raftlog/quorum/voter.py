@@ -48,7 +48,7 @@ class Voter:
         send: Callable[[NodeId, Message], None],
         now_s: Callable[[], float],
         wall_ms: Callable[[], int],
-        chance: random.Random,
+        rng: random.Random,
         timing: Timing,
         sizes: Sizes,
         guards: Guards | None = None,
@@ -68,7 +68,7 @@ class Voter:
         self.journal = Journal(files, directory, node_id=node_id, voters=voters, wall_ms=wall_ms, segment_bytes=sizes.segment_bytes)
         self.journal.own_epoch_only = guards.own_epoch_only
         self.snapshots = SnapshotStore(files, directory)
-        self.raft = raft = RaftState(node_id=node_id, journal=self.journal, now_s=now_s, chance=chance, timing=timing, guards=guards)
+        self.raft = raft = RaftState(node_id=node_id, journal=self.journal, now_s=now_s, rng=rng, timing=timing, guards=guards)
         self.applier = Applier(raft, state_machine, records_per_turn=sizes.records_per_turn)
         self.engine = RaftEngine(
             raft, append_bytes=sizes.append_bytes, entry_committed=self.applier.ready.append, install_snapshot=self._install_snapshot

@@ -18,7 +18,7 @@ from raftlog.registry.formats import KINDS
 from raftlog.registry.permissions import Permissions, Right
 from raftlog.registry.records import CONFIG, MODE, StoredSchema
 from raftlog.registry.registry import SchemaRegistry
-from raftlog.registry.request import Question, context_named, number_of, version_of
+from raftlog.registry.request import RegistryRequest, context_named, number_of, version_of
 from raftlog.registry.settings import IMPORT, LEVEL, MODES, behind_alias, checked_changes, config_of, mode_of, unknown_settings
 from raftlog.registry.state import State, referred
 from raftlog.slices import in_slices
@@ -33,15 +33,15 @@ _log = logging.getLogger(__name__)
 class Answer:
     """The answer to one request."""
 
-    def __init__(self, registry: SchemaRegistry, question: Question, permissions: Permissions) -> None:
+    def __init__(self, registry: SchemaRegistry, request: RegistryRequest, permissions: Permissions) -> None:
         self._registry = registry
-        self._question = question
+        self._request = request
         self._permissions = permissions
 
     async def answer(self) -> Any:
         """Return bytes, what becomes JSON, or None for no content. Raises RegistryError."""
-        registry, question = self._registry, self._question
-        match question.method, *question.path:
+        registry, request = self._registry, self._request
+        match request.method, *request.path:
             case ["GET" | "POST"]:
                 return {}
             case ["GET", "subjects"]:
@@ -49,7 +49,7 @@ class Answer:
             case ["POST", "subjects", subject]:
                 return await self._look_up(await self._subject(subject, Right.READ))
             case ["DELETE", "subjects", subject]:
-                return await registry.delete_subject(await self._subject(subject, Right.DELETE), permanent=question.flag("permanent"))
+                return await registry.delete_subject(await self._subject(subject, Right.DELETE), permanent=request.flag("permanent"))
             case ["GET", "subjects", subject, "metadata"]:
                 return await self._with_metadata(await self._subject(subject, Right.READ))
             case ["GET", "subjects", subject, "versions"]:
@@ -60,7 +60,7 @@ class Answer:
                 return await self._version(await self._subject(subject, Right.READ), version_of(version), "".join(part))
             case ["DELETE", "subjects", subject, "versions", version]:
                 subject = await self._subject(subject, Right.DELETE)
-                return await registry.delete_version(subject, version_of(version), permanent=question.flag("permanent"))
+                return await registry.delete_version(subject, version_of(version), permanent=request.flag("permanent"))
             case ["GET", "schemas"]:
                 return await self._schemas()
             case ["GET", "schemas", "types"]:
@@ -78,7 +78,7 @@ class Answer:
             case ["PUT", "mode", *subject] if len(subject) < 2:
                 return await self._set_mode(await self._scope(subject, Right.CONFIGURE))
             case ["DELETE", ("config" | "mode") as kind, *subject] if len(subject) < 2:
-                recursive = kind == "mode" and question.flag("recursive")
+                recursive = kind == "mode" and request.flag("recursive")
                 return await registry.delete_settings(kind.upper(), await self._scope(subject, Right.CONFIGURE), recursive=recursive)
             case ["GET", "contexts"]:
                 return await self._contexts()
@@ -92,26 +92,26 @@ class Answer:
                 return {"attributes": []}
             case ["GET", "v1", "metadata", "version"]:
                 return {"version": API_VERSION, "commitId": "raftlog"}
-        is_known = any(part in ("subjects", "schemas", "compatibility", "contexts", "config", "mode") for part in question.path[:1])
-        code = errors.NOT_ALLOWED if is_known and question.method != "GET" else errors.NOT_FOUND
-        raise RegistryError(code, f"there is no {question.method} /{'/'.join(question.path)}")
+        is_known = any(part in ("subjects", "schemas", "compatibility", "contexts", "config", "mode") for part in request.path[:1])
+        code = errors.NOT_ALLOWED if is_known and request.method != "GET" else errors.NOT_FOUND
+        raise RegistryError(code, f"there is no {request.method} /{'/'.join(request.path)}")
 
     async def _subject(self, text: str, right: Right) -> str:
         """Return the subject that a path means, if the user has a right to it. The state is the newest afterwards."""
         state = await self._registry.newest()
-        subject = behind_alias(state, self._question.subject(text) or "")
+        subject = behind_alias(state, self._request.subject(text) or "")
         await self._permissions.require(state, right, subject)
         return subject
 
     async def _scope(self, path: Sequence[str], right: Right) -> str | None:
         """Return the subject or context whose settings a path means, if the user has a right to them."""
-        scope = self._question.subject(closed("".join(path)))
+        scope = self._request.subject(closed("".join(path)))
         await self._permissions.require(await self._registry.newest(), right, scope, is_scope=True)
         return scope
 
     async def _new(self, subject: str) -> NewSchema:
         """Return the schema in the request. The user must be able to read what it refers to, because its readers may then do so."""
-        new = await self._question.schema()
+        new = await self._request.schema()
         await self._permissions.require(self._registry.state, Right.READ, *(referred(subject, one)[0] for one in new.references))
         return new
 
@@ -124,50 +124,50 @@ class Answer:
 
     async def _with_prefix(self, default: str, *, deleted: bool) -> list[str]:
         """Return the subjects that the parameter `subjectPrefix` asks for, and that the user may read."""
-        state, question = await self._registry.newest(), self._question
-        prefix = question.text("subjectPrefix", default if question.context is None else "")
+        state, request = await self._registry.newest(), self._request
+        prefix = request.text("subjectPrefix", default if request.context is None else "")
         if not prefix.startswith(ALL_CONTEXTS):
-            prefix = question.subject(prefix) or ""
+            prefix = request.subject(prefix) or ""
         found = [one for one in state.subjects(deleted=deleted) if has_prefix(one, prefix)]
-        if question.flag("aliases"):
+        if request.flag("aliases"):
             behind = (behind_alias(state, one) for one in state.with_settings(CONFIG) if one is not None and has_prefix(one, prefix))
             found = sorted({*found, *(one for one in behind if state.versions(one, deleted=deleted))})
         return await self._permissions.readable(state, found)
 
     async def _subjects(self) -> list[str]:
-        question = self._question
-        found = await self._with_prefix(ALL_CONTEXTS, deleted=question.flag("deleted") or question.flag("deletedOnly"))
-        return question.page([one for one in found if self._registry.state.latest(one) is None] if question.flag("deletedOnly") else found)
+        request = self._request
+        found = await self._with_prefix(ALL_CONTEXTS, deleted=request.flag("deleted") or request.flag("deletedOnly"))
+        return request.page([one for one in found if self._registry.state.latest(one) is None] if request.flag("deletedOnly") else found)
 
     async def _contexts(self) -> list[str]:
         state = await self._registry.newest()
         found = await self._permissions.contexts(state)
-        return self._question.page(sorted(one for one in found if one.startswith(self._question.text("contextPrefix"))))
+        return self._request.page(sorted(one for one in found if one.startswith(self._request.text("contextPrefix"))))
 
     def _versions(self, subject: str) -> list[int]:
-        question = self._question
-        is_negative, is_only = question.flag("deletedAsNegative"), question.flag("deletedOnly")
-        versions = self._registry.state.versions(subject, deleted=is_negative or is_only or question.flag("deleted"))
+        request = self._request
+        is_negative, is_only = request.flag("deletedAsNegative"), request.flag("deletedOnly")
+        versions = self._registry.state.versions(subject, deleted=is_negative or is_only or request.flag("deleted"))
         if not versions:
             raise errors.subject_not_found(subject)
         if is_negative:
-            return question.page([-one.version if one.deleted else one.version for one in versions])
-        return question.page([one.version for one in versions if one.deleted or not is_only])
+            return request.page([-one.version if one.deleted else one.version for one in versions])
+        return request.page([one.version for one in versions if one.deleted or not is_only])
 
     async def _version(self, subject: str, version: int, part: str) -> Any:
-        state, deleted = self._registry.state, self._question.flag("deleted")
+        state, deleted = self._registry.state, self._request.flag("deleted")
         found = self._registry.version(state, subject, version, deleted=deleted or part == "referencedby")
         await self._permissions.require(state, Right.READ, found.subject)  # It may be in another context.
         if part == "referencedby":
             users = await self._readable(one for one in state.users(found.subject, found.version) if deleted or not one.deleted)
-            return self._question.page(sorted({one.id for one in users}))
+            return self._request.page(sorted({one.id for one in users}))
         shown = await self._shown(found)
         return shown["schema"].encode() if part else shown
 
     async def _with_metadata(self, subject: str) -> dict[str, Any]:
-        question = self._question
-        wanted = dict(zip(question.texts("key"), question.texts("value"), strict=False))
-        versions = self._registry.state.versions(subject, deleted=question.flag("deleted"))
+        request = self._request
+        wanted = dict(zip(request.texts("key"), request.texts("value"), strict=False))
+        versions = self._registry.state.versions(subject, deleted=request.flag("deleted"))
         found = next((one for one in reversed(versions) if one.metadata and wanted.items() <= contract_of(one).properties.items()), None)
         if found is None:
             raise errors.schema_not_found() if versions else errors.subject_not_found(subject)
@@ -178,20 +178,18 @@ class Answer:
         if not subject or not is_valid(subject) or context_of(subject) == context_of(GLOBAL):
             raise errors.invalid_subject(subject)
         new = (await self._new(subject))._replace(may_add=await self._permissions.has(Right.WRITE, subject))
-        return await self._shown(await self._registry.register(subject, new, normalize=self._question.flag("normalize")), without=("subject",))
+        return await self._shown(await self._registry.register(subject, new, normalize=self._request.flag("normalize")), without=("subject",))
 
     async def _look_up(self, subject: str) -> dict[str, Any]:
-        question = self._question
-        found = await self._registry.look_up(
-            subject, await self._new(subject), normalize=question.flag("normalize"), deleted=question.flag("deleted")
-        )
+        request = self._request
+        found = await self._registry.look_up(subject, await self._new(subject), normalize=request.flag("normalize"), deleted=request.flag("deleted"))
         await self._permissions.require(self._registry.state, Right.READ, found.subject)  # It may be in another context.
         return await self._shown(found)
 
     async def _check(self, subject: str, version: int | None) -> dict[str, Any]:
-        new, is_verbose = await self._new(subject), self._question.flag("verbose")
+        new, is_verbose = await self._new(subject), self._request.flag("verbose")
         try:
-            found = await self._registry.check(subject, new, version, normalize=self._question.flag("normalize"))
+            found = await self._registry.check(subject, new, version, normalize=self._request.flag("normalize"))
         except RegistryError as error:
             if error.code != errors.INVALID_SCHEMA or not is_verbose:
                 raise
@@ -201,35 +199,35 @@ class Answer:
     # --- Schemas ------------------------------------------------------------------------------------------------------
 
     async def _schemas(self) -> bytes:
-        question, deleted = self._question, self._question.flag("deleted")
+        request, deleted = self._request, self._request.flag("deleted")
         subjects, state = await self._with_prefix("", deleted=deleted), self._registry.state
         versions = (state.versions(one, deleted=deleted) for one in subjects)
-        found = [one for many in versions for one in (many[-1:] if question.flag("latestOnly") else many)]
-        if kind := question.text("ruleType"):
+        found = [one for many in versions for one in (many[-1:] if request.flag("latestOnly") else many)]
+        if kind := request.text("ruleType"):
             found = [one for one in found if contract_of(one).has_rule(kind)]
         aliases = defaultdict(list)
-        names = [name for name in state.with_settings(CONFIG) if name and behind_alias(state, name) != name] if question.flag("aliases") else []
+        names = [name for name in state.with_settings(CONFIG) if name and behind_alias(state, name) != name] if request.flag("aliases") else []
         for name in await self._permissions.readable(state, names):
             aliases[behind_alias(state, name)].append(name)
-        return await in_slices(_all_described(state, question.page(found), aliases))
+        return await in_slices(_all_described(state, request.page(found), aliases))
 
     async def _schema(self, text: str, part: str) -> Any:
-        registry, question, schema_id = self._registry, self._question, number_of(text)
+        registry, request, schema_id = self._registry, self._request, number_of(text)
         if schema_id is None:
             raise RegistryError(errors.NOT_FOUND, f"{text!r} is no id of a schema")
-        subject = question.subject(question.text("subject")) or ""
+        subject = request.subject(request.text("subject")) or ""
         if part in ("subjects", "versions"):
             await registry.newest()
         found = await self._allowed(await registry.find(lambda state: _places(state, behind_alias(state, subject), schema_id) or None), text)
         if part in ("subjects", "versions"):
-            shown = [one for one in found if question.flag("deleted") or not one.deleted]
+            shown = [one for one in found if request.flag("deleted") or not one.deleted]
             if part == "subjects":
-                return question.page(list(dict.fromkeys(one.subject for one in shown)))
-            return question.page([{"subject": one.subject, "version": one.version} for one in shown])
+                return request.page(list(dict.fromkeys(one.subject for one in shown)))
+            return request.page([{"subject": one.subject, "version": one.version} for one in shown])
         name = unqualified(behind_alias(registry.state, subject))
         best = min(found, key=lambda one: (unqualified(one.subject) != name, one.deleted))
         answer = await self._shown(best, without=("id",))
-        if question.flag("fetchMaxId"):
+        if request.flag("fetchMaxId"):
             answer["maxId"] = registry.state.next_id(context_of(best.subject)) - 1
         return answer["schema"].encode() if part else answer
 
@@ -259,8 +257,8 @@ class Answer:
 
     async def _shown(self, schema: StoredSchema, *, without: Sequence[str] = ()) -> dict[str, Any]:
         """Return a version in the format that the request asks for."""
-        shown = _described(self._registry.state, schema) | {"schema": await self._registry.formatted(schema, self._question.text("format"))}
-        if schema.needs and self._question.text("referenceFormat") == "qualified":
+        shown = _described(self._registry.state, schema) | {"schema": await self._registry.formatted(schema, self._request.text("format"))}
+        if schema.needs and self._request.text("referenceFormat") == "qualified":
             shown["references"] = [msgspec.structs.replace(one, subject=qualified(context_of(schema.subject), one.subject)) for one in schema.needs]
         return {name: value for name, value in shown.items() if name not in without}
 
@@ -268,7 +266,7 @@ class Answer:
 
     async def _settings(self, kind: str, scope: str | None) -> dict[str, Any]:
         state = self._registry.state
-        if state.settings(kind, scope) is None and scope not in (None, GLOBAL) and not self._question.flag("defaultToGlobal"):
+        if state.settings(kind, scope) is None and scope not in (None, GLOBAL) and not self._request.flag("defaultToGlobal"):
             code, what = (errors.NO_SUBJECT_CONFIG, "compatibility") if kind == CONFIG else (errors.NO_SUBJECT_MODE, "mode")
             raise RegistryError(code, f"Subject '{scope}' does not have subject-level {what} configured")
         return config_of(state, scope) if kind == CONFIG else {"mode": mode_of(state, scope)}
@@ -276,7 +274,7 @@ class Answer:
     async def _set_config(self, scope: str | None) -> dict[str, Any]:
         if scope is not None and not is_valid(scope):
             raise errors.invalid_subject(scope)
-        given = await self._question.settings()
+        given = await self._request.settings()
         changes = checked_changes(given)
         if unknown := unknown_settings(given):
             _log.warning("ignored the unknown setting %r in the config of %r", unknown[0][:100], scope or DEFAULT_CONTEXT)
@@ -286,7 +284,7 @@ class Answer:
     async def _set_mode(self, scope: str | None) -> dict[str, Any]:
         if scope is not None and not is_valid(scope):
             raise errors.invalid_subject(scope)
-        given = await self._question.settings()
+        given = await self._request.settings()
         mode = given.get("mode", "")
         if mode is None:
             if self._registry.state.settings(MODE, scope) is not None:
@@ -296,7 +294,7 @@ class Answer:
             raise RegistryError(errors.INVALID_MODE, f"Invalid mode {mode!r}. Valid values are {', '.join(MODES)}")
         if mode.upper() == IMPORT:  # It removes deleted versions, and lets others be replaced.
             await self._permissions.require(self._registry.state, Right.DELETE, scope, is_scope=True)
-        await self._registry.set_mode(scope, mode.upper(), force=self._question.flag("force"))
+        await self._registry.set_mode(scope, mode.upper(), force=self._request.flag("force"))
         return {"mode": mode.upper()}
 
 

@@ -16,7 +16,7 @@ from raftlog.registry.answers import Answer
 from raftlog.registry.errors import RegistryError
 from raftlog.registry.permissions import Permissions
 from raftlog.registry.registry import SchemaRegistry
-from raftlog.registry.request import Question
+from raftlog.registry.request import RegistryRequest
 from raftlog.registry.web import foreign_origin, host_name, is_loopback
 
 CONTENT_TYPE: Final = "application/vnd.schemaregistry.v1+json"
@@ -43,7 +43,7 @@ class App:
         try:
             _check_origin(request, is_local=self._is_local)
             permissions = Permissions() if self._admit is None else await self._admit(request)
-            answer = await Answer(self._registry, Question(request), permissions).answer()
+            answer = await Answer(self._registry, RegistryRequest(request), permissions).answer()
             if answer is None:
                 return Response(status_code=NO_CONTENT)
             content = answer if isinstance(answer, bytes) else msgspec.json.encode(answer)

@@ -45,7 +45,7 @@ class SchemaRequest(Struct, rename="camel"):
     propagate_schema_tags: bool | None = None
 
 
-class Question:
+class RegistryRequest:
     """`/contexts/.shop/subjects` has the `path` ["subjects"] and the `context` ".shop". The methods raise RegistryError."""
 
     def __init__(self, request: Request) -> None:

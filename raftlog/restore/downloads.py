@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import BinaryIO, Final, NamedTuple
 
 from raftlog.core.archive.objects import LOG, Manifest
-from raftlog.core.archive.segments import RemoteName
+from raftlog.core.archive.segments import ArchiveName
 from raftlog.core.log.epochs import EpochCache
 from raftlog.core.log.producers import ProducerStates
 from raftlog.environment import ObjectStore
@@ -75,10 +75,10 @@ class Downloads:
     def __init__(self, store: ObjectStore, folder: Path) -> None:
         self._store = store
         self._folder = folder
-        self._done: dict[RemoteName, tuple[object, Download]] = {}
+        self._done: dict[ArchiveName, tuple[object, Download]] = {}
         self._whole: set[str] = set()  # These objects were read without damage.
 
-    async def get(self, name: RemoteName, wanted: Wanted, *, is_kept: bool) -> Download:
+    async def get(self, name: ArchiveName, wanted: Wanted, *, is_kept: bool) -> Download:
         """Return the batches of a range. Unless it `is_kept`, they are only checked. Raises StoreError, OSError."""
         request = (wanted.start_offset, wanted.end_offset, tuple(wanted.sources))
         former_request, download = self._done.pop(name, (None, None))

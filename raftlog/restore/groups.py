@@ -14,7 +14,7 @@ from typing import Final, Literal, NamedTuple, TypeAlias
 from msgspec import Struct
 from msgspec.structs import replace
 
-from raftlog.core.archive.segments import RemoteName
+from raftlog.core.archive.segments import ArchiveName
 from raftlog.core.coordinators.groups import codec
 from raftlog.core.coordinators.groups.classic.records import GroupValue
 from raftlog.core.coordinators.groups.consumer.records import RegexKey
@@ -24,7 +24,7 @@ from raftlog.core.coordinators.keys import partition_of
 from raftlog.core.coordinators.shard import KeyValue
 from raftlog.core.coordinators.share import records as share
 from raftlog.core.coordinators.share.shard import ShareShard
-from raftlog.core.log.replay.latest_per_key import NewestRecords
+from raftlog.core.log.replay.latest_per_key import LatestPerKey
 from raftlog.core.sharing.records_in_flight import FINISHED
 from raftlog.ids import NO_LEADER_EPOCH, GroupId, Offset, TopicId, TopicName
 from raftlog.protocol.batches import Record, encode_batch, iterate_batches, iterate_records
@@ -32,7 +32,7 @@ from raftlog.slices import at_once
 
 BATCH_BYTES: Final = 64 * 1024  # A batch is closed at this size.
 
-Copy: TypeAlias = Iterable[bytes]  # Whole batches in the order of the log. It may be read several times.
+BackupBatches: TypeAlias = Iterable[bytes]  # Whole batches in the order of the log. It may be read several times.
 ValueKey: TypeAlias = tuple[type, Key]  # Keys are tuples, so those of different kinds can be equal.
 _Reason: TypeAlias = Literal["start", "end", "moment", "recreated", "transaction"]
 
@@ -64,7 +64,7 @@ class EarlierOffset(NamedTuple):
 class GroupLog(NamedTuple):
     """A partition of one of the two topics, and where it ended at the moment. None: all its batches count."""
 
-    batches: Copy
+    batches: BackupBatches
     moment_end: Offset | None = None
 
     @property
@@ -86,7 +86,7 @@ class RestoredGroups(NamedTuple):
 def restore_groups(
     offsets: Sequence[GroupLog],
     share_states: Sequence[GroupLog],
-    logs: Mapping[RemoteName, range],
+    logs: Mapping[ArchiveName, range],
     *,
     earlier: Mapping[OffsetKey, EarlierOffset] = {},
     unwritten: Container[tuple[TopicName, int]] = (),
@@ -97,8 +97,8 @@ def restore_groups(
     `earlier` replaces archived offsets. `unwritten` are the partitions that got their first record
     after the moment. Raises CorruptMessage, InvalidRecord.
     """
-    archived: dict[ValueKey, Struct | None] = {key: value for copy in offsets for key, value in newest_values(copy.at_moment).items()}
-    last = {key: value for copy in offsets for key, value in newest_values(copy.batches).items() if isinstance(value, OffsetValue)}
+    archived: dict[ValueKey, Struct | None] = {key: value for backup in offsets for key, value in newest_values(backup.at_moment).items()}
+    last = {key: value for backup in offsets for key, value in newest_values(backup.batches).items() if isinstance(value, OffsetValue)}
     archived |= dict.fromkeys(key for key in last if key not in archived)
     by_name = {(name.topic, name.partition): log for name, log in logs.items()}
     values: dict[ValueKey, Struct] = {}
@@ -129,10 +129,10 @@ def restore_groups(
     )
 
 
-def newest_values(copy: Copy) -> dict[ValueKey, Struct]:
+def newest_values(backup: BackupBatches) -> dict[ValueKey, Struct]:
     """Return what a log adds up to, without its open transactions."""
-    newest = NewestRecords()
-    for part in copy:
+    newest = LatestPerKey()
+    for part in backup:
         at_once(newest.read(part))
     at_once(newest.finish())
     records = (codec.decode(record.key, record.value) for record in newest.survivors())
@@ -157,20 +157,20 @@ def _offset(key: OffsetKey, chosen: EarlierOffset, last: Struct | None, log: ran
     return replace(value, commit_timestamp_ms=now_ms), MovedGroup(*key, former_offset, value.offset, reason)
 
 
-def _share_shard(copies: Iterable[Copy]) -> ShareShard:
+def _share_shard(backups: Iterable[BackupBatches]) -> ShareShard:
     shard = ShareShard()
-    for record in (record for copy in copies for part in copy for _, batch in iterate_batches(part) for record in iterate_records(batch)):
+    for record in (record for backup in backups for part in backup for _, batch in iterate_batches(part) for record in iterate_records(batch)):
         if (decoded := share.decode(record.key or b"", record.value)) is not None:
             shard.replay(decoded, record.offset)
     return shard
 
 
 def _share_snapshots(
-    copies: Sequence[GroupLog], values: Mapping[ValueKey, Struct], logs: Mapping[RemoteName, range], moved: list[MovedGroup], *, now_ms: int
+    backups: Sequence[GroupLog], values: Mapping[ValueKey, Struct], logs: Mapping[ArchiveName, range], moved: list[MovedGroup], *, now_ms: int
 ) -> dict[share.SharePartition, share.Snapshot]:
     """Return the state of each share partition, cut at the partition's end. Those whose start was moved are added to `moved`."""
-    states = _share_shard(copy.at_moment for copy in copies).states
-    last_states = _share_shard(copy.batches for copy in copies).states
+    states = _share_shard(backup.at_moment for backup in backups).states
+    last_states = _share_shard(backup.batches for backup in backups).states
     names = {(name.topic_id, name.partition): name for name in logs}
     other_groups = {key.group_id for _, key in values} - {key.group_id for kind, key in values if kind is ShareGroupKey}
     snapshots = {}

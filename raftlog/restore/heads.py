@@ -8,9 +8,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 
-from raftlog.core.archive.backups import Head, Listing, Piece, Stamp, copy_key, head_stamps
+from raftlog.core.archive.backups import Head, Listing, Piece, Stamp, backup_key, head_stamps
 from raftlog.core.archive.objects import MANIFEST, Manifest
-from raftlog.core.archive.segments import RemoteName, RemoteSegment
+from raftlog.core.archive.segments import ArchiveName, RemoteSegment
 from raftlog.core.log.epochs import EpochCache
 from raftlog.environment import ObjectStore
 from raftlog.errors import ObjectDamaged, ObjectMissing
@@ -22,7 +22,7 @@ from raftlog.storage.stores.limits import MANIFEST_BYTES_MAX, get_limited
 class Heads:
     """The heads of one copy. `stamps` has those of the listing, the oldest first. `notice` gets a line for each one that is rebuilt."""
 
-    def __init__(self, store: ObjectStore, name: RemoteName, listing: Listing, *, notice: Callable[[str], None]) -> None:
+    def __init__(self, store: ObjectStore, name: ArchiveName, listing: Listing, *, notice: Callable[[str], None]) -> None:
         self.stamps = head_stamps(listing)[::-1]
         self._store = store
         self._name = name
@@ -82,19 +82,19 @@ class Heads:
 
     async def _described(self, piece: Stamp) -> RemoteSegment | None:
         with suppress(ObjectMissing, ObjectDamaged, ValueError):
-            content = await get_limited(self._store, copy_key(self._name, piece) + MANIFEST, MANIFEST_BYTES_MAX)
+            content = await get_limited(self._store, backup_key(self._name, piece) + MANIFEST, MANIFEST_BYTES_MAX)
             _, segment = Manifest.parse(content).described()
             return segment
         return None
 
 
-def sources_of(name: RemoteName, head: Head, epochs: EpochCache) -> Iterator[Source]:
+def sources_of(name: ArchiveName, head: Head, epochs: EpochCache) -> Iterator[Source]:
     """Yield the pieces of a head, as far as they agree with a log. They are adjacent, because the gaps between them are compacted."""
     as_segment = RemoteSegment(b"", head.start_offset, head.end_offset, 0, 0, 0, head.epochs)
     end_offset = as_segment.agreed_end(epochs, head.start_offset) if head.epochs else head.end_offset
     start_offset = head.start_offset
     for piece in head.pieces:
-        yield Source(copy_key(name, piece.stamp), min(start_offset, piece.start_offset), min(piece.end_offset, end_offset), piece.size_bytes, True)
+        yield Source(backup_key(name, piece.stamp), min(start_offset, piece.start_offset), min(piece.end_offset, end_offset), piece.size_bytes, True)
         start_offset = piece.end_offset
     if start_offset < end_offset:
         yield Source(None, start_offset, end_offset, 0, True)

@@ -19,7 +19,7 @@ from raftlog.core.archive.backups import Head, Listing, Stamp
 from raftlog.core.archive.moments import Cut, MomentId
 from raftlog.core.archive.objects import key_of
 from raftlog.core.archive.progress import Position
-from raftlog.core.archive.segments import RemoteName, RemoteSegment
+from raftlog.core.archive.segments import ArchiveName, RemoteSegment
 from raftlog.core.archive.takes import Take
 from raftlog.core.controller.recovery import EPOCHS_SKIPPED
 from raftlog.core.log.epochs import EpochCache
@@ -59,7 +59,7 @@ class Goal(NamedTuple):
 class RestoredPartition:
     """The log of a partition from `start_offset` to `end_offset`, before the restore appends to it."""
 
-    name: RemoteName
+    name: ArchiveName
     segments: Segments
     position: Position | None
     is_excluded: bool = False

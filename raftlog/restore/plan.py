@@ -13,7 +13,7 @@ from itertools import islice
 from typing import Final, NamedTuple
 
 from raftlog.core.archive import records
-from raftlog.core.archive.segments import RemoteName, SegmentState
+from raftlog.core.archive.segments import ArchiveName, SegmentState
 from raftlog.errors import CorruptMessage, InvalidRecord, ObjectDamaged
 from raftlog.ids import (
     GROUP_METADATA_TOPIC,
@@ -35,7 +35,7 @@ from raftlog.restore.survey import Survey
 from raftlog.restore.transactions import (
     SKEW_MS_MAX,
     ArchivedEnd,
-    CoordinatorCopy,
+    CoordinatorBackup,
     LastTransactions,
     TornTransactions,
     abort_markers,
@@ -49,7 +49,7 @@ TOMBSTONES_MS_MAX: Final = 30_000  # After the deletion of a topic, coordinators
 class NewLog(NamedTuple):
     """One log: what the archive has of it, if that is used, and then batches that get the next offsets. They are iterated once."""
 
-    name: RemoteName
+    name: ArchiveName
     archived: RestoredPartition | None
     appended: Iterable[bytes]
 
@@ -100,8 +100,8 @@ def _rewound(survey: Survey, last: LastTransactions | None) -> Rewound:
     if survey.moment is not None or last is None:
         return Rewound({}, {})
     offsets = survey.partitions.get(GROUP_METADATA_TOPIC, [])
-    copies = [each.batches for each in offsets]
-    return rewind_groups(copies, last.rewinds(), deleted_ms=_recent_deletions(survey, offsets))
+    backups = [each.batches for each in offsets]
+    return rewind_groups(backups, last.rewinds(), deleted_ms=_recent_deletions(survey, offsets))
 
 
 def _restored_groups(survey: Survey, own: Sequence[RestoredPartition], rewound: Rewound, *, now_ms: int) -> RestoredGroups:
@@ -141,10 +141,10 @@ def _remote_metadata_logs(topic: NewTopic, partitions: Sequence[RestoredPartitio
     count = len(topic.factors)
     for index in range(count):
         described = [each for each in partitions if records.metadata_partition(each.name, count) == index]
-        yield NewLog(RemoteName(topic.name, topic.topic_id, index), None, _remote_batches(described, now_ms=now_ms))
+        yield NewLog(ArchiveName(topic.name, topic.topic_id, index), None, _remote_batches(described, now_ms=now_ms))
 
 
-def _short(name: RemoteName) -> TopicPartition:
+def _short(name: ArchiveName) -> TopicPartition:
     return TopicPartition(name.topic, name.partition)
 
 
@@ -175,7 +175,7 @@ def _last_transactions(survey: Survey, ends: Mapping[TopicPartition, ArchivedEnd
             end = ArchivedEnd(producers_of(at_moment), survey.moment.time_ms, end.cut_ms)
         if not each.is_excluded:
             current[_short(each.name)] = end
-    coordinators = (CoordinatorCopy(each.batches, each.complete_ms) for each in survey.partitions.get(TRANSACTION_STATE_TOPIC, ()))
+    coordinators = (CoordinatorBackup(each.batches, each.complete_ms) for each in survey.partitions.get(TRANSACTION_STATE_TOPIC, ()))
     return LastTransactions(coordinators, current)
 
 

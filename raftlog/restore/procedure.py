@@ -44,7 +44,7 @@ from raftlog.restore.report import Findings, findings_of
 from raftlog.restore.survey import Survey, Surveyor
 from raftlog.restore.topics import Selection, own_topic
 from raftlog.restore.unreadable import UnreadableAsDamaged
-from raftlog.storage.archive.archived_cluster import link_numbers, mend_links, read_last_whole_link, take_over
+from raftlog.storage.archive.archived_cluster import link_numbers, read_last_whole_link, repair_links, take_over
 from raftlog.storage.stores.opening import open_store
 from raftlog.text.display import counted, duration_text, iso_time
 
@@ -351,7 +351,7 @@ class _Restorer:
         if not self._options.yes:
             self._run(self._check_unused(first_seen, wait_ms=silence_ms - age_ms))
         self.is_taken = True  # It is set first, because a write that fails may have had its effect.
-        self._run(mend_links(self._store))
+        self._run(repair_links(self._store))
         return self._run(take_over(self._store, cluster_id=cluster_id, now_ms=environment.clock.wall_ms(), random=environment.random))
 
     async def _check_unused(self, first_seen: Link, *, wait_ms: int) -> None:

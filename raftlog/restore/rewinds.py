@@ -17,7 +17,7 @@ from raftlog.core.coordinators.keys import partition_of
 from raftlog.ids import ProducerId, TopicName
 from raftlog.protocol.batches import BatchHeader, Record, encode_batch, iterate_batches, iterate_records
 from raftlog.protocol.control_records import encode_end_marker
-from raftlog.restore.groups import Copy, EarlierOffset, ValueKey, newest_values
+from raftlog.restore.groups import BackupBatches, EarlierOffset, ValueKey, newest_values
 from raftlog.restore.transactions import Rewind
 from raftlog.storage.segments.markers import end_marker
 
@@ -30,7 +30,7 @@ class Rewound(NamedTuple):
 
 
 def rewind_groups(
-    copies: Sequence[Copy],
+    backups: Sequence[BackupBatches],
     wanted: Mapping[ProducerId, Rewind],
     *,
     deleted_ms: Mapping[tuple[TopicName, int], int],
@@ -39,14 +39,14 @@ def rewind_groups(
 
     `deleted_ms` has the deletions that a copy may not know of, by the topic's name and the number of that copy.
     """
-    archived = {key: value for copy in copies for key, value in newest_values(copy).items()}
-    kept, applied = _rewound(copies, archived, wanted)
+    archived = {key: value for backup in backups for key, value in newest_values(backup).items()}
+    kept, applied = _rewound(backups, archived, wanted)
     offsets: dict[OffsetKey, EarlierOffset] = {}
     for (kind, key), last in archived.items():
         if not isinstance(key, OffsetKey):
             continue
         value = kept.get((kind, key))
-        deletion_ms = deleted_ms.get((key.topic, partition_of(key.group_id, len(copies))))
+        deletion_ms = deleted_ms.get((key.topic, partition_of(key.group_id, len(backups))))
         if not isinstance(value, OffsetValue):
             offsets[key] = EarlierOffset(None, "transaction")
         elif deletion_ms is not None and value.commit_timestamp_ms <= deletion_ms:
@@ -57,7 +57,7 @@ def rewind_groups(
 
 
 def _rewound(
-    copies: Sequence[Copy], archived: dict[ValueKey, Struct], wanted: Mapping[ProducerId, Rewind]
+    backups: Sequence[BackupBatches], archived: dict[ValueKey, Struct], wanted: Mapping[ProducerId, Rewind]
 ) -> tuple[dict[ValueKey, Struct], Mapping[ProducerId, Rewind]]:
     """Return the values without the commits of `wanted` and those that build on them, and the rewinds that were applied.
 
@@ -68,15 +68,15 @@ def _rewound(
     rewinds = dict(wanted)
     while rewinds:
         before = dict(rewinds)
-        found = [_undone(copy, rewinds, left) for copy in copies]
+        found = [_undone(backup, rewinds, left) for backup in backups]
         if rewinds != before:
             continue
         kept: dict[ValueKey, Struct] = {}
         impossible: set[ProducerId] = set()
-        for copy, (undone, overwritten) in zip(copies, found, strict=True):
-            kept |= _values_before(copy, rewinds, undone)
+        for backup, (undone, overwritten) in zip(backups, found, strict=True):
+            kept |= _values_before(backup, rewinds, undone)
             impossible.update(undone[key].producer_id for key in overwritten)
-            if (without_earlier := [key for key in undone if key in archived and key not in kept]) and _has_gaps(copy):
+            if (without_earlier := [key for key in undone if key in archived and key not in kept]) and _has_gaps(backup):
                 impossible.update(undone[key].producer_id for key in without_earlier)
         if not impossible:
             return kept, rewinds
@@ -85,7 +85,9 @@ def _rewound(
     return archived, rewinds
 
 
-def _undone(copy: Copy, rewinds: dict[ProducerId, Rewind], left: Container[ProducerId]) -> tuple[dict[ValueKey, BatchHeader], set[ValueKey]]:
+def _undone(
+    backup: BackupBatches, rewinds: dict[ProducerId, Rewind], left: Container[ProducerId]
+) -> tuple[dict[ValueKey, BatchHeader], set[ValueKey]]:
     """Return the offsets that `rewinds` undo, each with its first such batch, and those of them that a producer in `left` commits later.
 
     Any other producer that commits one of them later is added to `rewinds`. It has continued after the input that must be read again.
@@ -93,7 +95,7 @@ def _undone(copy: Copy, rewinds: dict[ProducerId, Rewind], left: Container[Produ
     undone: dict[ValueKey, BatchHeader] = {}
     overwritten: set[ValueKey] = set()
     pending: dict[ProducerId, list[tuple[BatchHeader, bytes | memoryview]]] = {}
-    for header, batch in (each for part in copy for each in iterate_batches(part) if each[0].is_transactional):
+    for header, batch in (each for part in backup for each in iterate_batches(part) if each[0].is_transactional):
         producer_id, place = header.producer_id, Rewind(header.producer_epoch, header.max_timestamp_ms)
         if not header.is_control:
             pending.setdefault(producer_id, []).append((header, batch))
@@ -115,9 +117,9 @@ def _keys(batch: bytes | memoryview) -> list[ValueKey]:
     return [(type(record.key), record.key) for record in records if record is not None]
 
 
-def _values_before(copy: Copy, rewinds: Mapping[ProducerId, Rewind], undone: Mapping[ValueKey, BatchHeader]) -> dict[ValueKey, Struct]:
+def _values_before(backup: BackupBatches, rewinds: Mapping[ProducerId, Rewind], undone: Mapping[ValueKey, BatchHeader]) -> dict[ValueKey, Struct]:
     """Return what a log adds up to without `rewinds`. A later commit outside a transaction may move an undone offset back, but not forward."""
-    values = newest_values(_aborting(copy, rewinds))
+    values = newest_values(_aborting(backup, rewinds))
     if not undone:
         return values
     first_offset = min(header.base_offset for header in undone.values())
@@ -133,7 +135,7 @@ def _values_before(copy: Copy, rewinds: Mapping[ProducerId, Rewind], undone: Map
         kept = (record for record in iterate_records(batch) if not is_later(record))
         return b"".join(record.offset.to_bytes(8) + encode_batch([Record(0, 0, record.key, record.value)])[8:] for record in kept)
 
-    earlier = newest_values(b"".join(without_later(*each) for each in iterate_batches(part)) for part in _aborting(copy, rewinds))
+    earlier = newest_values(b"".join(without_later(*each) for each in iterate_batches(part)) for part in _aborting(backup, rewinds))
     for key in undone:
         value, before = values.get(key), earlier.get(key)
         if before is None:
@@ -143,9 +145,9 @@ def _values_before(copy: Copy, rewinds: Mapping[ProducerId, Rewind], undone: Map
     return values
 
 
-def _aborting(copy: Copy, rewinds: Mapping[ProducerId, Rewind]) -> Iterator[bytes]:
+def _aborting(backup: BackupBatches, rewinds: Mapping[ProducerId, Rewind]) -> Iterator[bytes]:
     """Yield a log in which the markers of `rewinds` abort their transactions."""
-    for part in copy:
+    for part in backup:
         batches: list[bytes | memoryview] = []
         for header, batch in iterate_batches(part):
             rewind = rewinds.get(header.producer_id) if header.is_control else None
@@ -156,9 +158,9 @@ def _aborting(copy: Copy, rewinds: Mapping[ProducerId, Rewind]) -> Iterator[byte
         yield b"".join(batches)
 
 
-def _has_gaps(copy: Copy) -> bool:
+def _has_gaps(backup: BackupBatches) -> bool:
     count = 0
-    for part in copy:
+    for part in backup:
         for header, _ in iterate_batches(part):
             count += header.record_count
             if count != header.end_offset:

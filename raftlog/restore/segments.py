@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from raftlog.core.archive.objects import INDEXES, LOG, MANIFEST, Indexes, Manifest, key_of, topic_of
-from raftlog.core.archive.segments import RemoteName, RemotePartition, RemoteSegment, SegmentState
+from raftlog.core.archive.segments import ArchiveName, RemotePartition, RemoteSegment, SegmentState
 from raftlog.core.archive.takes import Take
 from raftlog.core.log.epochs import EpochCache
 from raftlog.core.log.producers import ProducerStates
@@ -78,7 +78,7 @@ class Segments:
     With `verified`, the contents of segments are checked, too. It has the keys of those that need no check any more.
     """
 
-    def __init__(self, store: ObjectStore, name: RemoteName, verified: set[str] | None) -> None:
+    def __init__(self, store: ObjectStore, name: ArchiveName, verified: set[str] | None) -> None:
         self.name = name
         self.keys: set[str] = set()
         self.whole: list[Described] = []
@@ -209,7 +209,7 @@ class SegmentReader:
     """Reads each whole manifest once, however often the archive is listed. Each coroutine raises StoreError."""
 
     def __init__(self, store: ObjectStore, *, verifies: bool = False) -> None:
-        self.listed: dict[RemoteName, dict[str, Listed]] = {}
+        self.listed: dict[ArchiveName, dict[str, Listed]] = {}
         self.kafka_ms = 0  # When Apache Kafka began to upload the newest of its segments that were read.
         self._store = store
         self._manifests: dict[str, Described | str] = {}  # A string says why one can't be read.
@@ -220,7 +220,7 @@ class SegmentReader:
         match, topic = _KEY.fullmatch(stored.key), topic_of(stored.key)
         if match is None or topic is None:
             return
-        key, of_partition = stored.key.removesuffix(match[4]), self.listed.setdefault(RemoteName(*topic, int(match[1])), {})
+        key, of_partition = stored.key.removesuffix(match[4]), self.listed.setdefault(ArchiveName(*topic, int(match[1])), {})
         listed = of_partition.get(key) or of_partition.setdefault(key, Listed(key, int(match[2])))
         if match[4] == LOG:
             listed.log_bytes = stored.size_bytes
@@ -229,12 +229,12 @@ class SegmentReader:
         else:
             listed.has_manifest = True
 
-    def unread(self, names: Iterable[RemoteName]) -> list[tuple[RemoteName, Listed]]:
+    def unread(self, names: Iterable[ArchiveName]) -> list[tuple[ArchiveName, Listed]]:
         """Return the segments of these partitions that need `read_manifest`."""
         found = ((name, listed) for name in names for listed in self.listed.get(name, {}).values())
         return [(name, listed) for name, listed in found if listed.has_manifest and not isinstance(self._manifests.get(listed.key), Described)]
 
-    async def read_manifest(self, name: RemoteName, listed: Listed) -> None:
+    async def read_manifest(self, name: ArchiveName, listed: Listed) -> None:
         try:
             manifest = Manifest.parse(await get_limited(self._store, listed.key + MANIFEST, MANIFEST_BYTES_MAX))
             own_name, segment = manifest.described()
@@ -253,7 +253,7 @@ class SegmentReader:
             if manifest.checksums is None:
                 self.kafka_ms = max(self.kafka_ms, segment.started_ms)
 
-    async def segments_of(self, name: RemoteName, take: Take | None = None) -> Segments:
+    async def segments_of(self, name: ArchiveName, take: Take | None = None) -> Segments:
         """Sort out the segments of a partition whose manifests were read."""
         found = Segments(self._store, name, self._verified)
         for key, listed in sorted(self.listed.get(name, {}).items()):

@@ -19,7 +19,7 @@ from raftlog.core.archive.moments import Cut, MomentId
 from raftlog.core.archive.owners import ALL_BROKERS
 from raftlog.core.archive.progress import Progress as Report
 from raftlog.core.archive.progress import positions_of
-from raftlog.core.archive.segments import RemoteName
+from raftlog.core.archive.segments import ArchiveName
 from raftlog.core.archive.state import DeletedTopic, State
 from raftlog.core.archive.takes import Take
 from raftlog.core.metadata.entities import EMPTY
@@ -115,7 +115,7 @@ class Surveyor:
             if damaged_notes and self._selection.deleted:
                 raise InvalidArgument(f"{error}; {damaged_notes[0]}") from None
             raise
-        names = [RemoteName(topic.name, topic.topic_id, index) for topic in chosen.topics.values() for index in range(len(topic.factors))]
+        names = [ArchiveName(topic.name, topic.topic_id, index) for topic in chosen.topics.values() for index in range(len(topic.factors))]
         await for_each(
             reader.unread(names),
             lambda item: reader.read_manifest(*item),
@@ -154,15 +154,15 @@ class Surveyor:
 
     async def _read_partitions(
         self,
-        names: Sequence[RemoteName],
-        listings: Mapping[RemoteName, backups.Listing],
+        names: Sequence[ArchiveName],
+        listings: Mapping[ArchiveName, backups.Listing],
         kinds: Mapping[TopicName, Kind],
         goals: _Goals,
     ) -> dict[TopicName, list[RestoredPartition]]:
         """Decide what each partition has, and download the records that it needs on the disks."""
-        found: dict[RemoteName, RestoredPartition] = {}
+        found: dict[ArchiveName, RestoredPartition] = {}
 
-        async def read(name: RemoteName) -> None:
+        async def read(name: ArchiveName) -> None:
             goal, kind = goals.of(name), kinds[name.topic]
             # `archive.exclude.topics` may have changed since the moment, so the cut decides.
             if goal.cut is not None and goal.cut.is_archived:
@@ -183,7 +183,7 @@ class Surveyor:
         return replace(self._settings, **{KEYS[name].field: _former_value(state, name) for name in FORMER_SETTINGS})
 
     async def _choose_topics(
-        self, basis: Basis, deleted: Sequence[DeletedTopic], takes: Mapping[TopicId, Take], copied: Iterable[RemoteName], former: Settings
+        self, basis: Basis, deleted: Sequence[DeletedTopic], takes: Mapping[TopicId, Take], copied: Iterable[ArchiveName], former: Settings
     ) -> Chosen:
         """Choose the topics, also those that are too new for the archived metadata.
 
@@ -209,9 +209,9 @@ class Surveyor:
             _undo_lowered_retentions(chosen, former, earlier.image, self._former_settings(earlier))
         return chosen
 
-    async def _list(self) -> dict[RemoteName, dict[tuple[backups.Stamp, str], int]]:
+    async def _list(self) -> dict[ArchiveName, dict[tuple[backups.Stamp, str], int]]:
         """List the whole archive. Return the objects of the copies."""
-        listings: dict[RemoteName, dict[tuple[backups.Stamp, str], int]] = {}
+        listings: dict[ArchiveName, dict[tuple[backups.Stamp, str], int]] = {}
         self._segments.listed.clear()
         count = 0
         async for stored in self._store.list(""):
@@ -268,7 +268,7 @@ class _Goals:
         self._positions = positions_of(all_reports)
         self._recent_positions = positions_of(report for report in all_reports if report.generation >= generation)
 
-    def of(self, name: RemoteName) -> Goal:
+    def of(self, name: ArchiveName) -> Goal:
         """Return a goal without a cut if the moment does not apply to the partition.
 
         That is so without a moment, for a topic of --deleted, and for one that was excluded then.

@@ -10,7 +10,7 @@ from typing import Final
 from raftlog.broker.cluster.own_topics import OWN_TOPICS
 from raftlog.client.errors import InvalidArgument
 from raftlog.config.node import Settings
-from raftlog.core.archive.segments import RemoteName
+from raftlog.core.archive.segments import ArchiveName
 from raftlog.core.archive.state import DeletedTopic, is_topic_name
 from raftlog.core.metadata.entities import Topic
 from raftlog.core.metadata.features import MIN_ISR_CONFIG
@@ -71,7 +71,7 @@ def own_topic(name: TopicName, topic_id: TopicId, settings: Settings, *, node_co
 def choose_topics(
     image: MetadataImage,
     deleted: Sequence[DeletedTopic],
-    unnoted: Iterable[RemoteName],
+    unnoted: Iterable[ArchiveName],
     selection: Selection,
     settings: Settings,
     *,
@@ -130,7 +130,7 @@ def untiered(topic: NewTopic) -> NewTopic:
     return topic._replace(configs=configs)
 
 
-def _add_unknown(chosen: Chosen, names: Iterable[RemoteName], settings: Settings, *, schemas: Collection[TopicName], node_count: int) -> None:
+def _add_unknown(chosen: Chosen, names: Iterable[ArchiveName], settings: Settings, *, schemas: Collection[TopicName], node_count: int) -> None:
     """Add the topics and partitions that were created just before the loss."""
     counts: dict[tuple[TopicName, TopicId], int] = {}
     for name in names:

@@ -38,7 +38,7 @@ class ArchivedEnd(NamedTuple):
     cut_ms: int  # Nothing that was written after this time is archived.
 
 
-class CoordinatorCopy(NamedTuple):
+class CoordinatorBackup(NamedTuple):
     """The copy of one partition of `__transaction_state`: whole batches in order, and `complete_ms` as in `ArchivedEnd`."""
 
     batches: Iterable[bytes]
@@ -119,17 +119,17 @@ def abort_markers(producers: ProducerStates, *, now_ms: int, fences: bool = True
 class LastTransactions:
     """The transactions that committed around the ends of the restored partitions. Other partitions are not looked at."""
 
-    def __init__(self, coordinators: Iterable[CoordinatorCopy], ends: Mapping[TopicPartition, ArchivedEnd]) -> None:
+    def __init__(self, coordinators: Iterable[CoordinatorBackup], ends: Mapping[TopicPartition, ArchivedEnd]) -> None:
         """Raises CorruptMessage, InvalidRecord."""
         self._ends = ends
         self._complete_ms = min((end.complete_ms for end in ends.values()), default=NEVER_MS)
         self._commits: list[_Commit] = []
         self._compacted: list[TornTransactions] = []  # Times in which an id may have had transactions whose records are gone.
         self._owners: dict[ProducerId, _Owner] = {}
-        copies = list(coordinators)
-        known_ms = min((copy.complete_ms for copy in copies), default=0)
-        for copy in copies:
-            self._read(copy, whole_ms=min(self._complete_ms, known_ms))  # A rewind spreads to the producers of other coordinators.
+        backups = list(coordinators)
+        known_ms = min((backup.complete_ms for backup in backups), default=0)
+        for backup in backups:
+            self._read(backup, whole_ms=min(self._complete_ms, known_ms))  # A rewind spreads to the producers of other coordinators.
         self._no_owner = _Owner(None, known_ms, Rewind(0, known_ms - SKEW_MS_MAX))
         self._marked: dict[ProducerId, dict[TopicPartition, int]] = {}  # The latest time that the producer's last marker may have.
         for partition, end in ends.items():
@@ -137,16 +137,16 @@ class LastTransactions:
                 if state.coordinator_epoch != NO_COORDINATOR_EPOCH:
                     self._marked.setdefault(producer_id, {})[partition] = state.last_timestamp_ms if state.transaction_start is None else end.cut_ms
 
-    def _read(self, copy: CoordinatorCopy, *, whole_ms: int) -> None:
+    def _read(self, backup: CoordinatorBackup, *, whole_ms: int) -> None:
         last: dict[str, tuple[Transaction, int]] = {}
         commits: dict[str, deque[_Commit]] = {}
-        for transactional_id, state, gap_count in _states(copy.batches):
+        for transactional_id, state, gap_count in _states(backup.batches):
             before, gaps_before = last.pop(transactional_id, (None, 0))
             if state is None:
                 continue
             last[transactional_id] = state, gap_count
-            unknown = Rewind(state.epoch, max(copy.complete_ms, state.updated_ms) - SKEW_MS_MAX)
-            self._owners[state.producer_id] = _Owner(transactional_id, copy.complete_ms, unknown)
+            unknown = Rewind(state.epoch, max(backup.complete_ms, state.updated_ms) - SKEW_MS_MAX)
+            self._owners[state.producer_id] = _Owner(transactional_id, backup.complete_ms, unknown)
             if before is not None and before.state is State.PREPARE_COMMIT:
                 recent = commits.setdefault(transactional_id, deque())
                 recent.append(_Commit(transactional_id, before, state.updated_ms))

@@ -13,7 +13,7 @@ from typing import NamedTuple
 from raftlog.client.progress import OnProgress, Progress
 from raftlog.core.archive.backups import Listing
 from raftlog.core.archive.moments import Cut, MomentId
-from raftlog.core.archive.segments import RemoteName
+from raftlog.core.archive.segments import ArchiveName
 from raftlog.core.archive.state import State, decode_state
 from raftlog.core.archive.takes import Take
 from raftlog.environment import ObjectStore
@@ -52,9 +52,9 @@ class _Checked(NamedTuple):
 class _Pass:
     """One look at all moments. `last` has the result of the last cut of each partition."""
 
-    listings: Mapping[RemoteName, Listing]
+    listings: Mapping[ArchiveName, Listing]
     takes: Mapping[TopicId, Take]
-    last: dict[RemoteName, _Checked] = field(default_factory=dict)
+    last: dict[ArchiveName, _Checked] = field(default_factory=dict)
 
 
 class MomentVerifier:
@@ -80,7 +80,7 @@ class MomentVerifier:
     async def verify(
         self,
         moments: Sequence[MomentId],
-        listings: Mapping[RemoteName, Listing],
+        listings: Mapping[ArchiveName, Listing],
         takes: Mapping[TopicId, Take],
     ) -> Verdict:
         """Check moments that were listed before the objects. Those found whole are not read again."""
@@ -106,15 +106,15 @@ class MomentVerifier:
         except (ObjectMissing, ObjectDamaged) as error:
             return [str(error)]
         kinds = self._kinds_at(state)
-        cuts: dict[RemoteName, Cut] = {}
+        cuts: dict[ArchiveName, Cut] = {}
         for cut in moment.cuts:
             topic = state.image.topic_names.get(cut.topic_id)
             if topic is not None and topic in kinds and cut.is_archived:
-                cuts[RemoteName(topic, cut.topic_id, cut.partition)] = cut
+                cuts[ArchiveName(topic, cut.topic_id, cut.partition)] = cut
         last = this_pass.last
         changed = [name for name, cut in cuts.items() if name not in last or last[name].cut != cut]
 
-        async def check(name: RemoteName) -> None:
+        async def check(name: ArchiveName) -> None:
             take = this_pass.takes.get(name.topic_id)
             goal = Goal(moment_id, cuts[name], keeps_later=False, take=take)
             kind = kinds[name.topic]._replace(is_excluded=False, is_kept=False, is_only_checked=True)

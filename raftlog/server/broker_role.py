@@ -66,7 +66,7 @@ from raftlog.server.apis.log_queries import LogQueryHandlers
 from raftlog.server.apis.metadata import ClusterHandlers
 from raftlog.server.apis.offsets import OffsetHandlers
 from raftlog.server.apis.produce import ProduceHandler
-from raftlog.server.apis.produce_fast_path import RepeatedProduce
+from raftlog.server.apis.produce_fast_path import ProduceFastPath
 from raftlog.server.apis.repair import UNADVERTISED, RepairHandlers
 from raftlog.server.apis.share_consumers import ShareConsumerHandlers
 from raftlog.server.apis.share_groups import ShareGroupHandlers
@@ -89,7 +89,7 @@ from raftlog.slices import in_slices
 from raftlog.storage.manager import LogManager
 
 if TYPE_CHECKING:
-    from raftlog.broker.archive.manager import Tiering
+    from raftlog.broker.archive.manager import ArchiveManager
 
 LEAVE_TIMEOUT_MS: Final = 5_000  # Longest that a clean stop waits for the controller to move leadership away.
 METADATA_TIMEOUT_MS: Final = 2**31  # Without a quorum a broker waits.
@@ -156,9 +156,9 @@ class BrokerRole:
             config=self._share_configs.of,
             on_dead_letters=self.dead_letters.put_aside,
         )
-        self._producer_ids = ProducerIds(node_id=node_id, channel=self.channel, broker_epoch=lambda: logs.standing.broker_epoch)
+        self._producer_ids = ProducerIds(node_id=node_id, channel=self.channel, broker_epoch=lambda: logs.log_trust.broker_epoch)
         self._connect_transactions()
-        self.tiering = self._tiering() if settings.archive_url else None
+        self.archive_manager = self._new_archive_manager() if settings.archive_url else None
         self.router = self._router(access, quotas)
         quotas.attach(self.router, [api for api in APIS if api.is_served_on(Listeners.BROKER)], metadata)
         self.listeners = make_listeners(
@@ -168,7 +168,7 @@ class BrokerRole:
             router=self.router,
             metadata=metadata,
             pause_ms_of=quotas.new_connection_pause_ms,
-            express=RepeatedProduce(self.replicas, environment.clock, self._produce, self.router, quotas, access),
+            fast_path=ProduceFastPath(self.replicas, environment.clock, self._produce, self.router, quotas, access),
         )
         for reconfigure in (
             logs.reconfigure,
@@ -216,26 +216,26 @@ class BrokerRole:
     async def _archive_report(self) -> ArchiveReport:
         from raftlog.broker.archive.report import report
 
-        assert self.tiering is not None
-        return await in_slices(report(self.tiering))
+        assert self.archive_manager is not None
+        return await in_slices(report(self.archive_manager))
 
     async def _moment_step(self, access: Access | None, context: RequestContext, name: str) -> list[str]:
         """Answer the broker that records a moment. Raises ApiError."""
         from raftlog.core.archive.moment_steps import Question
 
-        assert self.tiering is not None
+        assert self.archive_manager is not None
         if access is not None:
             access.require(context, Operation.CLUSTER_ACTION, ResourceType.CLUSTER)
         try:
             question = Question.decode(name)
         except ValueError as error:
             raise InvalidRequest(str(error)) from None
-        return (await self.tiering.recorder.answer(question)).encode()
+        return (await self.archive_manager.recorder.answer(question)).encode()
 
-    def _tiering(self) -> Tiering:
-        from raftlog.broker.archive.manager import Tiering  # A broker without an archive saves the time and the memory.
+    def _new_archive_manager(self) -> ArchiveManager:
+        from raftlog.broker.archive.manager import ArchiveManager  # A broker without an archive saves the time and the memory.
 
-        tiering = Tiering(
+        archive_manager = ArchiveManager(
             self._environment,
             self._settings,
             cluster_id=self._cluster_id,
@@ -247,18 +247,18 @@ class BrokerRole:
             groups=self.coordinators,
             transactions=self.transactions,
         )
-        self._dynamic.subscribe(tiering.archive.reconfigure)
-        self._dynamic.subscribe(tiering.channels.login.reconfigure)
-        return tiering
+        self._dynamic.subscribe(archive_manager.archive.reconfigure)
+        self._dynamic.subscribe(archive_manager.channels.login.reconfigure)
+        return archive_manager
 
     def _router(self, access: Access | None, quotas: QuotaMeter) -> Router:
         settings, environment, metadata = self._settings, self._environment, self.metadata
         self.fetches = FetchHandlers(settings, replicas=self.replicas, metadata=metadata, quotas=quotas, access=access)
         self._produce = ProduceHandler(self.replicas, metadata, self.verifier, access)
         self.cluster = ClusterHandlers(
-            settings, cluster_id=self._cluster_id, metadata=metadata, auto_topics=self.auto_topics, chance=environment.random, clock=environment.clock
+            settings, cluster_id=self._cluster_id, metadata=metadata, auto_topics=self.auto_topics, rng=environment.random, clock=environment.clock
         )
-        self.telemetry = TelemetryHandlers(settings, metadata=metadata, clock=environment.clock, chance=environment.random)
+        self.telemetry = TelemetryHandlers(settings, metadata=metadata, clock=environment.clock, rng=environment.random)
         forwarding = Forwarding(settings, {api.key: api for api in APIS if api.is_forwarded}, channel=self.channel, metadata=metadata)
         share_offsets = ShareOffsets(self.coordinators, self.share_states, node_id=settings.node_id, metadata=metadata, replicas=self.replicas)
         families = (
@@ -268,7 +268,7 @@ class BrokerRole:
                 forwarding=forwarding,
                 metadata=metadata,
                 access=access,
-                order_archive=self.tiering.requests.obey if self.tiering else None,
+                order_archive=self.archive_manager.requests.obey if self.archive_manager else None,
             ),
             ClientQuotaHandlers(metadata),
             ConfigHandlers(
@@ -278,9 +278,9 @@ class BrokerRole:
                 set_aside=self.replicas.aside.report,
                 health=self.replicas.health,
                 scrub=self.repairs.report,
-                archive=self._archive_report if self.tiering else None,
-                ask_archive=self.tiering.requests.answer if self.tiering else None,
-                moment_step=partial(self._moment_step, access) if self.tiering else None,
+                archive=self._archive_report if self.archive_manager else None,
+                ask_archive=self.archive_manager.requests.answer if self.archive_manager else None,
+                moment_step=partial(self._moment_step, access) if self.archive_manager else None,
             ),
             ConsumerGroupHandlers(settings, coordinators=self.coordinators, metadata=metadata, access=access),
             FindCoordinatorHandler(self.coordinators, self.transactions.runtime, self.share_coordinators.runtime),
@@ -289,7 +289,7 @@ class BrokerRole:
                 replicas=self.replicas,
                 logs=self._logs,
                 files=environment.files,
-                before_deletion=self.tiering.cuts.before_deletion if self.tiering else None,
+                before_deletion=self.archive_manager.cuts.before_deletion if self.archive_manager else None,
             ),
             LogQueryHandlers(replicas=self.replicas),
             OffsetHandlers(self.coordinators, metadata=metadata, replicas=self.replicas, verifier=self.verifier),
@@ -341,7 +341,7 @@ class BrokerRole:
             directories=self._logs.directories,
             endpoints=self._advertised(),
             features=self._features(),
-            incarnation_id=self._logs.standing.incarnation_id,
+            incarnation_id=self._logs.log_trust.incarnation_id,
             on_registered=self.replicas.registered,
             closed_in=self._logs.closed_in,
             on_predecessor=self.replicas.missing.note_predecessor,
@@ -357,7 +357,7 @@ class BrokerRole:
         names = [LOG_REPORTS_FEATURE, RESIGNS_FEATURE, REPAIR_FEATURE]
         if any(directory.ignores_case for directory in self._logs.directories):
             names.append(CASELESS_FEATURE)
-        if self.tiering is not None:
+        if self.archive_manager is not None:
             names.append(ARCHIVE_FEATURE)
             if not self._settings.archive_read_only:
                 names.append(MOMENTS_FEATURE)
@@ -379,7 +379,7 @@ class BrokerRole:
         """
         lifecycle = self._started_lifecycle()
         await self.metadata.wait_for(lambda image: image.offset > 0 and bool(image.features), timeout_ms=METADATA_TIMEOUT_MS)
-        await self._logs.standing.save()
+        await self._logs.log_trust.save()
         lifecycle.start()
         await lifecycle.wait_until_registered(waits_for_quorum=waits_for_quorum)
         await self.metadata.wait_for(self._shows_registration, timeout_ms=METADATA_TIMEOUT_MS)
@@ -403,8 +403,8 @@ class BrokerRole:
         await lifecycle.wait_until_unfenced()
         await self.replicas.wait_until_created()  # The controller has just given it the leadership of many partitions.
         self.router.open()
-        if self.tiering is not None:
-            self.tiering.start()
+        if self.archive_manager is not None:
+            self.archive_manager.start()
         logger.info("broker %d accepts requests on %s", self._settings.node_id, ", ".join(map(str, self._advertised())))
 
     def controller_is(self, node_id: NodeId) -> None:
@@ -426,7 +426,7 @@ class BrokerRole:
         """Stop all parts. The node closes the logs."""
         steps: list[tuple[str, Callable[[], Awaitable[object]]]] = [
             *((f"listener {name}", listener.close) for name, listener in self.listeners.items()),
-            *([] if self.tiering is None else [("tiered storage", self.tiering.close)]),
+            *([] if self.archive_manager is None else [("tiered storage", self.archive_manager.close)]),
             ("topics on demand", self.auto_topics.close),
             ("replicas of internal topics", self._internal_replicas.close),
             ("share groups", self.share_groups.close),

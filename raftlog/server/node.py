@@ -241,7 +241,7 @@ class Node:
         """
         found, self._healed = self._healed, []
         if self.logs is not None and not self._stopping:
-            found += await self.logs.standing.scrub()
+            found += await self.logs.log_trust.scrub()
         if self.controller is not None:
             found += await self.controller.quorum.scrub()
         return found
@@ -274,8 +274,8 @@ class Node:
     async def _stop(self) -> None:
         self._stopping = True
         if self.broker is not None and not self.failed.done():
-            if self.broker.tiering is not None:
-                await Closing(timeout_ms=UPLOADS_TIMEOUT_MS).take(("last uploads to the archive", self.broker.tiering.finish))
+            if self.broker.archive_manager is not None:
+                await Closing(timeout_ms=UPLOADS_TIMEOUT_MS).take(("last uploads to the archive", self.broker.archive_manager.finish))
             await Closing(timeout_ms=LEAVE_TIMEOUT_MS).take(("handing leadership over", self.broker.leave))
         if self.clocks is not None:
             await Closing(timeout_ms=SAVE_TIME_TIMEOUT_MS).take(("saving the time", self.clocks.save))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from raftlog.network.connection_budget import ConnectionBudget
-from raftlog.storage.disk.file_ranges import loans_max
+from raftlog.storage.disk.file_ranges import pins_max
 from raftlog.storage.disk.handles import open_files_max
 from raftlog.storage.disk.spare_descriptors import SPARE
 from raftlog.system import descriptors
@@ -20,5 +20,5 @@ def reserve_descriptors() -> ConnectionBudget:
     """Hold the spare descriptors, and return the budget of the listeners. Raise the limit first."""
     limit = descriptors.limit()
     SPARE.hold()
-    reserved = open_files_max() + loans_max() + max(limit // OTHERS_SHARE, OTHERS_MIN)
+    reserved = open_files_max() + pins_max() + max(limit // OTHERS_SHARE, OTHERS_MIN)
     return ConnectionBudget(max(limit - reserved, CONNECTIONS_MIN))

@@ -26,7 +26,7 @@ from raftlog.ids import (
     TopicPartition,
 )
 from raftlog.storage.directories.directory import LogDirectory
-from raftlog.storage.directories.log_trust import Standing
+from raftlog.storage.directories.log_trust import LogTrust
 from raftlog.storage.disk.handles import OpenFiles
 from raftlog.storage.log.log import Log
 from raftlog.storage.side_files import inventory
@@ -50,7 +50,7 @@ class LogManager:
         self.high_watermarks: Mapping[TopicPartition, Offset] = ChainMap(*(directory.high_watermarks for directory in self.directories))
         self.cleaned_offsets: Mapping[TopicPartition, Offset] = ChainMap(*(directory.cleaned_offsets for directory in self.directories))
         self.environment = environment
-        self.standing = Standing(environment, self.directories)
+        self.log_trust = LogTrust(environment, self.directories)
         self._files, self._clock = environment.files, environment.clock
 
     @property
@@ -101,10 +101,10 @@ class LogManager:
             for directory in self.online:
                 with self._failing(directory):
                     await directory.open(cluster_id, node_id)
-            self.standing.begin(is_new=is_new)
+            self.log_trust.begin(is_new=is_new)
             for directory in self.online:
                 with self._failing(directory):
-                    await directory.write_inventory(self.standing.inventory_of(directory))
+                    await directory.write_inventory(self.log_trust.inventory_of(directory))
         except BaseException:
             self.abandon()
             raise
@@ -184,7 +184,7 @@ class LogManager:
 
     def is_vacant(self, name: TopicPartition) -> bool:
         """False while the directory of a former log with this name waits to be renamed. See deferred_renames.py."""
-        return not any(directory.departures.is_in_the_way(name) for directory in self.directories)
+        return not any(directory.deferred_renames.is_in_the_way(name) for directory in self.directories)
 
     def rival_of(self, name: TopicPartition) -> TopicPartition | None:
         """Return a log that may be in the way of a new one, on a disk that ignores case."""

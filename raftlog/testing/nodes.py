@@ -18,7 +18,7 @@ from raftlog.ids import NodeId
 from raftlog.server.node import Node
 from raftlog.testing.clock import AdvancedClock, date_new_records
 from raftlog.testing.faults.faults import Faults
-from raftlog.testing.host.crashable_node import MortalEnvironment
+from raftlog.testing.host.crashable_node import CrashableEnvironment
 from raftlog.testing.host.ports import HOST, ReservedPorts
 from raftlog.text.lists import join_list
 
@@ -68,7 +68,7 @@ class NodeStarter:
         self._files = files
         self._network = network
         self._faults = faults
-        self._lives: dict[NodeId, MortalEnvironment] = {}
+        self._lives: dict[NodeId, CrashableEnvironment] = {}
         self._background = BackgroundTasks()
 
     async def start(self, node_ids: Sequence[NodeId]) -> None:
@@ -125,7 +125,7 @@ class NodeStarter:
                 task.cancel()
             await asyncio.gather(*waiting, return_exceptions=True)
 
-    def _remove(self, node_id: NodeId) -> tuple[Node, MortalEnvironment]:
+    def _remove(self, node_id: NodeId) -> tuple[Node, CrashableEnvironment]:
         if node_id not in self.running:
             raise ValueError(f"node {node_id} is not running; these are: {', '.join(map(str, sorted(self.running))) or 'none'}")
         return self.running.pop(node_id), self._lives.pop(node_id)

@@ -19,7 +19,7 @@ from benchmarks.shared import pids_of
 from raftlog.client.errors import ClientError
 from raftlog.core.archive import records
 from raftlog.core.archive.catalog import SNAPSHOT_FILE, SNAPSHOT_KEY
-from raftlog.core.archive.segments import RemoteName, RemoteSegment, SegmentState
+from raftlog.core.archive.segments import ArchiveName, RemoteSegment, SegmentState
 from raftlog.ids import REMOTE_METADATA_TOPIC, parse_uuid
 from raftlog.local.files.node_files import DATA_DIRECTORY
 from raftlog.protocol.batches import Record, encode_batch
@@ -83,7 +83,7 @@ def _add_segments(cluster: LocalCluster, count: int) -> None:
 
     def values() -> Iterator[bytes]:
         for number in range(count):
-            name, start_offset = RemoteName(TOPIC, topic_id, number % PARTITIONS), number // PARTITIONS * SEGMENT_RECORDS
+            name, start_offset = ArchiveName(TOPIC, topic_id, number % PARTITIONS), number // PARTITIONS * SEGMENT_RECORDS
             segment = RemoteSegment(os.urandom(16), start_offset, start_offset + SEGMENT_RECORDS, SEGMENT_BYTES, now_ms, now_ms, ((0, start_offset),))
             yield records.encode(records.added(name, segment, broker_id=1, has_aborted=False))
             yield records.encode(records.updated(name, segment, SegmentState.COPY_FINISHED, broker_id=1, now_ms=now_ms))

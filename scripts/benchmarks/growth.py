@@ -150,13 +150,13 @@ def add_node(cluster: LocalCluster) -> None:
 
 def plan_once(seed: int) -> tuple[float, float]:
     """Plan for 10,000 partitions on 30 brokers in five racks, and for five new ones. Return the seconds, and the memory of the process in MiB."""
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     racks: dict[int, str | None] = {node: f"rack {node % 5}" for node in range(35)}
     current = {
-        TopicPartition(f"t{number % 100}", number // 100): tuple(rack + 5 * chance.randrange(6) for rack in chance.sample(range(5), 3))
+        TopicPartition(f"t{number % 100}", number // 100): tuple(rack + 5 * rng.randrange(6) for rack in rng.sample(range(5), 3))
         for number in range(MANY_PARTITIONS)
     }
-    sizes = {key: int(chance.paretovariate(1.1) * 50_000_000) for key in current}
+    sizes = {key: int(rng.paretovariate(1.1) * 50_000_000) for key in current}
     began_s = time.monotonic()
     plan_moves(current, racks, sizes=sizes)
     return time.monotonic() - began_s, resource.getrusage(resource.RUSAGE_SELF).ru_maxrss / 1024

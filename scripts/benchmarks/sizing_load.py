@@ -63,11 +63,8 @@ class SizingCluster(LocalCluster):
 @functools.cache
 def text() -> bytes:
     """Return events in JSON."""
-    chance = random.Random(0)
-    events = (
-        {"user": chance.randrange(10**6), "action": chance.choice(("view", "add", "pay")), "session": chance.randbytes(6).hex()}
-        for _ in range(EVENTS)
-    )
+    rng = random.Random(0)
+    events = ({"user": rng.randrange(10**6), "action": rng.choice(("view", "add", "pay")), "session": rng.randbytes(6).hex()} for _ in range(EVENTS))
     return "".join(map(json.dumps, events)).encode()
 
 

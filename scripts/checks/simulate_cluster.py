@@ -16,7 +16,7 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from raftlog.testing.simulation.shrink import shrink
-from tests.simulation.cluster.archive import run as tiering
+from tests.simulation.cluster.archive import run as archive_run
 from tests.simulation.cluster.mutants import MUTANTS, SEEDS_MAX, Caught, hunt
 from tests.simulation.cluster.operating import run as operating
 from tests.simulation.cluster.operating.plans import OperatorPlan
@@ -112,7 +112,7 @@ def run_seeds(arguments: argparse.Namespace) -> int:
         if arguments.trace:
             print("\n".join(outcome.trace), flush=True)
         if outcome.problems and arguments.shrink:
-            run = operating.run_plan if isinstance(outcome.plan, OperatorPlan) else tiering.run_plan if arguments.tiered else run_plan
+            run = operating.run_plan if isinstance(outcome.plan, OperatorPlan) else archive_run.run_plan if arguments.tiered else run_plan
             print(explain(shrink(outcome, run)), flush=True)
     print(totals.describe())
     return 1 if totals.failed else 0
@@ -123,7 +123,7 @@ def _outcomes(arguments: argparse.Namespace) -> Iterator[Outcome]:
     kinds = (False, True) if arguments.operator is None else (arguments.operator,)
     runs = {
         True: partial(operating.simulate, is_tiered=arguments.tiered),
-        False: partial(tiering.simulate if arguments.tiered else simulate, damage=arguments.damage),
+        False: partial(archive_run.simulate if arguments.tiered else simulate, damage=arguments.damage),
     }
     tasks = (
         partial(runs[kind], seed, faults_until_s=arguments.faults_until, windows=arguments.windows) for seed in _seeds(arguments) for kind in kinds

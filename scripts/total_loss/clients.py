@@ -95,7 +95,7 @@ class Clients:
 
     def transact(self, name: str) -> None:
         """The copier commits its position in `events` with its records. The others abort some of their transactions."""
-        chance, producer = Random(), Producer({**self._config, "transactional.id": name, "retry.backoff.ms": 20})
+        rng, producer = Random(), Producer({**self._config, "transactional.id": name, "retry.backoff.ms": 20})
         consumer = Consumer({**self._config, "group.id": name, "enable.auto.commit": False})
         consumer.assign([TopicPartition(EVENTS, 0, 0)] if name == COPIER else [])
         producer.init_transactions()
@@ -103,8 +103,8 @@ class Clients:
             read = [message.offset() for message in consumer.consume(1000, 0.02) if message.error() is None]
             if name == COPIER and not read:
                 continue
-            places, offset = chance.sample(OF_TRANSACTIONS, chance.randint(1, 3)), read[-1] + 1 if read else None
-            value, is_committed = f"{name} {number}", name == COPIER or chance.random() < 0.7
+            places, offset = rng.sample(OF_TRANSACTIONS, rng.randint(1, 3)), read[-1] + 1 if read else None
+            value, is_committed = f"{name} {number}", name == COPIER or rng.random() < 0.7
             self._note("begin", id=name, value=value, places=places, offset=offset, commits=is_committed)
             producer.begin_transaction()
             for topic, partition in places:

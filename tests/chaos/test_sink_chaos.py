@@ -90,7 +90,7 @@ def nodes(tmp_path: Path) -> Iterator[LocalCluster]:
 
 @pytest.mark.parametrize("rounds", [pytest.param(1, marks=pytest.mark.long), pytest.param(8, marks=pytest.mark.soak)])
 def test_each_committed_record_arrives_once(nodes: LocalCluster, tmp_path: Path, rounds: int) -> None:
-    chance, is_done, servers = Random(rounds), Event(), nodes.bootstrap_servers
+    rng, is_done, servers = Random(rounds), Event(), nodes.bootstrap_servers
     lakes = [Lake(form, tmp_path / form / TOPIC) for form in FORMATS]
     with ExitStack() as stack:
         admin = stack.enter_context(Admin(servers, timeout_s=WAIT_S))
@@ -108,7 +108,7 @@ def test_each_committed_record_arrives_once(nodes: LocalCluster, tmp_path: Path,
         for number in range(rounds):
             for sink in sinks:
                 sink.wait_for_commit()
-                time.sleep(chance.uniform(0, 0.5))  # The kill falls anywhere between two commits.
+                time.sleep(rng.uniform(0, 0.5))  # The kill falls anywhere between two commits.
                 sink.kill()
                 sink.start()
             for sink in sinks:
@@ -121,7 +121,7 @@ def test_each_committed_record_arrives_once(nodes: LocalCluster, tmp_path: Path,
             nodes.wait_ready(timeout_s=WAIT_S)
             for rival in rivals:
                 with suppress(subprocess.TimeoutExpired):
-                    rival.process.wait(chance.uniform(4, 8))
+                    rival.process.wait(rng.uniform(4, 8))
                 rival.kill()
             for sink in sinks:
                 sink.wait_for_commit()

@@ -10,7 +10,7 @@ from aiokafka import AIOKafkaProducer
 from confluent_kafka import Producer
 
 from raftlog.protocol.apis import ApiKey
-from raftlog.server.apis.produce_fast_path import RepeatedProduce
+from raftlog.server.apis.produce_fast_path import ProduceFastPath
 from raftlog.testing import Cluster, Run, simulate
 from raftlog.testing.simulation import changes, program_run
 from raftlog.testing.transcripts.recording import Exchange, Recorder
@@ -20,15 +20,15 @@ from raftlog.testing.transcripts.recording import Exchange, Recorder
 def taken(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     """The sizes of the requests that the fast path has taken."""
     sizes: list[int] = []
-    take = RepeatedProduce.take
+    take = ProduceFastPath.take
 
-    def counted(self: RepeatedProduce, connection: Any, frame: memoryview) -> Any:
+    def counted(self: ProduceFastPath, connection: Any, frame: memoryview) -> Any:
         slot = take(self, connection, frame)
         if slot is not None:
             sizes.append(len(frame))
         return slot
 
-    monkeypatch.setattr(RepeatedProduce, "take", counted)
+    monkeypatch.setattr(ProduceFastPath, "take", counted)
     return sizes
 
 

@@ -22,7 +22,7 @@ from tests.simulation.test_archive_histories import BOTH_KINDS, SETTLED_S, run_f
 
 
 async def answer(scene: Scene, question: str) -> Answer:
-    while (found := await scene.tiering().requests.answer(question)).is_pending:
+    while (found := await scene.archive_manager().requests.answer(question)).is_pending:
         pass
     return found
 
@@ -62,20 +62,20 @@ async def test_a_question_is_pending_while_the_store_hangs(scene: Scene) -> None
     await scene.create()
     await until_archived(scene)
     scene.store.set_fault(StoreFault.HANGS)
-    assert (await scene.tiering().requests.answer(OWNER)).is_pending
+    assert (await scene.archive_manager().requests.answer(OWNER)).is_pending
     scene.store.set_fault(StoreFault.DOWN)
     assert "is down" in (await answer(scene, OWNER)).error
 
 
 def test_each_restored_cluster_may_take_the_archive_back_until_one_has_run() -> None:
     async def main() -> None:
-        store, chance = MemoryStore().client(), random.Random(1)
+        store, rng = MemoryStore().client(), random.Random(1)
         first = Link(number=0, generation=1, chance="0", cluster_id="old", written_ms=0)
         await add_link(store, first)
         tokens: dict[str, list[Token]] = {"old": [first.token]}
 
         async def restore(name: str) -> Link:
-            link = await take_over(store, cluster_id=name, now_ms=0, random=chance)
+            link = await take_over(store, cluster_id=name, now_ms=0, random=rng)
             tokens[name] = [link.token]
             return link
 
@@ -126,7 +126,7 @@ async def test_an_order_archives_what_waits_and_nothing_later(scene: Scene, conf
     await scene.write(1)
     await asyncio.sleep(SETTLED_S)
     assert figure_ms(scene) > 0
-    scene.tiering().requests.obey(NOW)
+    scene.archive_manager().requests.obey(NOW)
     await asyncio.sleep(SETTLED_S)
     assert figure_ms(scene) == 0
     await scene.write(1)

@@ -11,7 +11,7 @@ from uuid import UUID
 import pytest
 
 from raftlog.broker.archive.claim import Refused
-from raftlog.broker.archive.manager import Tiering
+from raftlog.broker.archive.manager import ArchiveManager
 from raftlog.broker.archive.renewals import LINKS_KEPT
 from raftlog.core.archive.objects import topic_folder
 from raftlog.core.archive.owners import link_key, tokens_of
@@ -37,7 +37,9 @@ async def started(nodes: int = 1) -> SimulatedCluster:
     for node_id in cluster.node_ids:
         cluster.start(node_id)
     await cluster.wait_until_ready()
-    assert await until(lambda: any(tiering(cluster, node_id).keeper.state_written_ms for node_id in cluster.running), seconds_max=PERIOD_S)
+    assert await until(
+        lambda: any(archive_manager(cluster, node_id).coordinator.state_written_ms for node_id in cluster.running), seconds_max=PERIOD_S
+    )
     return cluster
 
 
@@ -50,14 +52,14 @@ def copy_of(original: SimulatedCluster, seed: int) -> SimulatedCluster:
     return second
 
 
-def tiering(cluster: SimulatedCluster, node_id: int = 1) -> Tiering:
-    return cluster.nodes[node_id].broker.tiering
+def archive_manager(cluster: SimulatedCluster, node_id: int = 1) -> ArchiveManager:
+    return cluster.nodes[node_id].broker.archive_manager
 
 
 async def verdict(cluster: SimulatedCluster, node_id: int = 1) -> str:
     await cluster.wait_until_ready()
     try:
-        await tiering(cluster, node_id).archive.claim.confirm()
+        await archive_manager(cluster, node_id).archive.claim.confirm()
     except Refused as error:
         return str(error)
     return "owner"
@@ -122,7 +124,7 @@ def test_an_old_copy_takes_the_archive_only_on_request_and_deletes_no_topic_that
         await set_for_all(second, "archive.deleted.topics.retention.ms", "0")
         await set_for_all(second, "archive.claim", "take")
         await asyncio.sleep(3 * PERIOD_S)
-        assert (await verdict(second), tiering(second).archive.claim.generation) == ("owner", 2)
+        assert (await verdict(second), archive_manager(second).archive.claim.generation) == ("owner", 2)
         assert "archive.claim" not in second.newest.broker_configs(1)
         assert [(note.topic.name, note.head.is_deleted) for note in await read_deleted(store, notice=pytest.fail)] == [("later", False)]
 
@@ -147,13 +149,17 @@ def test_the_claim_outlasts_a_faulty_store_and_a_replacement_of_all_configs() ->
     async def main() -> None:
         cluster = await started()
         for fault in (StoreFault.LOSES_REPLIES, StoreFault.LATE, StoreFault.DAMAGES_READS, StoreFault.CUTS_WRITES):
-            cluster.store.set_fault(fault, chance=0.4)
+            cluster.store.set_fault(fault, probability=0.4)
             await create(cluster, fault.name)
             await asyncio.sleep(2 * PERIOD_S)
         cluster.store.set_fault(None)
         await set_for_all(cluster, "log.retention.ms", "9999999", ApiKey.ALTER_CONFIGS)
         await asyncio.sleep(2 * PERIOD_S)
-        assert (await verdict(cluster), tiering(cluster).archive.problems, tiering(cluster).keeper.behind_ms()) == ("owner", {}, 0)
+        assert (await verdict(cluster), archive_manager(cluster).archive.problems, archive_manager(cluster).coordinator.behind_ms()) == (
+            "owner",
+            {},
+            0,
+        )
         assert set((await read_state(cluster.store.client(), notice=pytest.fail)).image.topics) == set(cluster.newest.topics)
 
     virtual_time.run(main())
@@ -162,7 +168,7 @@ def test_the_claim_outlasts_a_faulty_store_and_a_replacement_of_all_configs() ->
 def test_callers_share_an_answer_but_never_one_that_was_asked_for_before_their_call() -> None:
     async def main() -> None:
         cluster = await started()
-        claim, store = tiering(cluster).archive.claim, cluster.store
+        claim, store = archive_manager(cluster).archive.claim, cluster.store
         before = store.requests["list"]
         await asyncio.gather(*(claim.confirm() for _ in range(50)))
         assert store.requests["list"] - before < 5
@@ -186,8 +192,8 @@ def test_the_next_keeper_notes_a_deleted_topic_first_and_a_restarted_broker_does
         await asyncio.sleep(3)
         cluster.store.set_fault(StoreFault.DOWN, only=lambda method, key: method == "put" and key.startswith("raftlog/deleted/"))
         await ask(cluster, ApiKey.DELETE_TOPICS, {"topics": [{"name": "orders"}], "timeout": 9000})
-        (keeper,) = (node_id for node_id in cluster.running if tiering(cluster, node_id).keeper.is_active)
-        await cluster.stop(keeper)
+        (coordinator,) = (node_id for node_id in cluster.running if archive_manager(cluster, node_id).coordinator.is_active)
+        await cluster.stop(coordinator)
         await asyncio.sleep(PERIOD_S)
         assert "orders" in (await read_state(store, notice=pytest.fail)).image.topics
         cluster.store.set_fault(None)
@@ -195,10 +201,10 @@ def test_the_next_keeper_notes_a_deleted_topic_first_and_a_restarted_broker_does
         assert "orders" not in (await read_state(store, notice=pytest.fail)).image.topics
         (note,) = await read_deleted(store, notice=pytest.fail)
         assert (note.topic.name, len(note.topic.partitions), note.head.is_deleted) == ("orders", 2, True)
-        cluster.start(keeper)
+        cluster.start(coordinator)
         await cluster.wait_until_ready()
         async with asyncio.timeout(1):
-            assert await verdict(cluster, keeper) == "owner"
+            assert await verdict(cluster, coordinator) == "owner"
         assert (await read_owner(store)).generation == 1
 
     virtual_time.run(main())

@@ -16,7 +16,7 @@ from raftlog.broker.archive import snapshots, unexpected
 from raftlog.broker.archive.report import report
 from raftlog.client.errors import InvalidArgument
 from raftlog.core.archive import state
-from raftlog.core.archive.backups import COPIES, HEAD, Head
+from raftlog.core.archive.backups import BACKUPS, HEAD, Head
 from raftlog.core.archive.catalog import Catalog
 from raftlog.core.archive.envelope import pack, seal, unpack
 from raftlog.core.archive.objects import MANIFEST
@@ -57,7 +57,7 @@ async def test_a_restore_names_each_object_that_is_huge_nested_or_out_of_range(s
     scene.store.set_fault(StoreFault.DOWN, only=lambda method, _: method in ("put", "create", "delete"))
     await asyncio.sleep(1)
     objects, client = scene.store.objects, type(scene.store.client())
-    kinds = ((STATES, ""), (DELETED, ""), (PROGRESS, ""), (COPIES + "plain", HEAD), (COPIES + "plain", MANIFEST), (TOPIC, MANIFEST))
+    kinds = ((STATES, ""), (DELETED, ""), (PROGRESS, ""), (BACKUPS + "plain", HEAD), (BACKUPS + "plain", MANIFEST), (TOPIC, MANIFEST))
     keys = [max(key for key in objects if key.startswith(prefix) and key.endswith(suffix)) for prefix, suffix in kinds]
     newest, note, progress, head, _, _ = keys
 
@@ -99,7 +99,7 @@ async def test_a_snapshot_that_is_huge_or_senseless_is_dropped(scene: Scene) -> 
     await scene.create()
     await scene.write(1)
     await scene.until_uploaded()
-    topic = scene.tiering().archive.topic
+    topic = scene.archive_manager().archive.topic
     body = at_once(topic.catalog.to_snapshot())[:-4] + b"\0\0"
     with pytest.raises(ValueError, match="damaged"):
         at_once(Catalog.from_snapshot(body + struct.pack(">I", zlib.crc32(body))))
@@ -119,14 +119,14 @@ async def test_a_purge_that_fails_holds_up_no_other(scene: Scene) -> None:
     failing = [each.hex for each in list(keys)[:5]]
     scene.store.set_fault(StoreFault.DOWN, only=lambda method, key: method == "put" and key.endswith(tuple(failing)))
     with mock.patch("raftlog.broker.archive.deleted_topics.note_keys", return_value=keys):  # The one that works comes last.
-        await scene.until(lambda: sum(key.startswith(DELETED) for key in scene.store.objects) == 5 and scene.tiering(1).archive.problems)
+        await scene.until(lambda: sum(key.startswith(DELETED) for key in scene.store.objects) == 5 and scene.archive_manager(1).archive.problems)
 
 
 @pytest.mark.parametrize(
     "target",
     [
         "uploads.Uploads.upload_all",
-        "copy.Copy.step",
+        "partition_backup.PartitionBackup.step",
         "claim.Claim.own_link",
         "metadata_topic.MetadataTopic._read_all",
         "progress.ProgressWriter.write",
@@ -136,7 +136,7 @@ async def test_a_purge_that_fails_holds_up_no_other(scene: Scene) -> None:
 @on_stage()
 async def test_an_unexpected_error_is_shown_and_logged_once(scene: Scene, target: str) -> None:
     def shown() -> list[Any]:
-        return [each for each in at_once(report(scene.tiering())).problems if each.kind == UNEXPECTED]
+        return [each for each in at_once(report(scene.archive_manager())).problems if each.kind == UNEXPECTED]
 
     await scene.create()
     with mock.patch(f"raftlog.broker.archive.{target}", side_effect=KeyError("bug")) as broken:

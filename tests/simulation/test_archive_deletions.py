@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from raftlog.broker.archive.checks import CHECK_INTERVALS
 from raftlog.broker.archive.history import History
-from raftlog.core.archive.backups import COPIES, HEAD
+from raftlog.core.archive.backups import BACKUPS, HEAD
 from raftlog.core.archive.progress import PROGRESS
 from raftlog.core.archive.records import SegmentUpdated
 from raftlog.core.archive.segments import SegmentState
@@ -38,13 +38,13 @@ async def archived(scene: Scene, *replicas: int) -> None:
 
 
 def hold_copies(scene: Scene) -> None:
-    scene.store.set_fault(StoreFault.HANGS, only=lambda method, key: method == "put" and key.startswith(COPIES + TOPIC))
+    scene.store.set_fault(StoreFault.HANGS, only=lambda method, key: method == "put" and key.startswith(BACKUPS + TOPIC))
 
 
 @on_stage()
 async def test_a_removal_under_way_waits_for_the_copy_when_tiering_is_switched_off(scene: Scene) -> None:
     await archived(scene)
-    scene.store.set_fault(StoreFault.HANGS, only=lambda method, key: key.startswith(TOPIC if method == "delete" else COPIES + TOPIC))
+    scene.store.set_fault(StoreFault.HANGS, only=lambda method, key: key.startswith(TOPIC if method == "delete" else BACKUPS + TOPIC))
     await scene.delete_records(3)
     await asyncio.sleep(1)
     await scene.configure(**OFF)
@@ -58,7 +58,7 @@ async def test_a_removal_under_way_waits_for_the_copy_when_tiering_is_switched_o
 @on_stage(3)
 async def test_tiering_is_switched_on_again_while_a_record_of_the_deletion_is_uncertain(scene: Scene, failing: str, is_committed: bool) -> None:
     await archived(scene, 2, 3)
-    topic, failed = scene.tiering().archive.topic, []
+    topic, failed = scene.archive_manager().archive.topic, []
     append = topic.append
 
     async def fail(name: Any, news: Any) -> Any:
@@ -91,7 +91,7 @@ async def test_a_leader_that_has_missed_that_tiering_is_on_again_deletes_nothing
     hold_copies(scene)
     await scene.configure(**OFF)
     await asyncio.sleep(3)
-    claim = scene.tiering(2).archive.claim
+    claim = scene.archive_manager(2).archive.claim
     number = (await claim.confirm()).number
     while (await claim.confirm()).number == number:  # noqa: ASYNC110 - Just after a renewal, the claim needs no new metadata.
         await asyncio.sleep(0.1)
@@ -103,7 +103,7 @@ async def test_a_leader_that_has_missed_that_tiering_is_on_again_deletes_nothing
         await scene.until(lambda: scene.log(3).log_start_offset >= 6)
         scene.store.set_fault(None)
         await asyncio.sleep(10)
-        assert any(remote.mark_count for remote in scene.tiering(2).archive.topic.catalog.partitions.values())
+        assert any(remote.mark_count for remote in scene.archive_manager(2).archive.topic.catalog.partitions.values())
         await scene.cluster.kill(2)
     await scene.until(lambda: scene.leader() == 3)
     await asyncio.sleep(SETTLED_S)
@@ -156,7 +156,7 @@ async def test_a_segment_stays_on_the_disk_if_one_of_its_objects_is_cut_off(scen
     key = scene.keys(suffix)[1]
     scene.store.objects[key] = scene.store.objects[key][:-1]
     await scene.configure(**ON)
-    await scene.until(lambda: any("lacks objects" in each for each in scene.tiering().archive.problems.values()))
+    await scene.until(lambda: any("lacks objects" in each for each in scene.archive_manager().archive.problems.values()))
     assert scene.log().log_start_offset == 3
     await take(scene)
     await scene.until_remote()
@@ -180,9 +180,9 @@ async def test_take_keeps_a_whole_log_that_is_on_no_disk(scene: Scene, suffix: s
     await scene.until(lambda: key not in scene.store.objects)
 
 
-@pytest.mark.parametrize("cure", ["put back", "take"])
+@pytest.mark.parametrize("fix", ["put back", "take"])
 @on_stage()
-async def test_a_copy_stays_while_the_store_lacks_a_segment_that_replaces_it(scene: Scene, cure: str) -> None:
+async def test_a_copy_stays_while_the_store_lacks_a_segment_that_replaces_it(scene: Scene, fix: str) -> None:
     await scene.create(**PLAIN)
     await scene.write(9)
     await until_copied(scene)
@@ -190,12 +190,12 @@ async def test_a_copy_stays_while_the_store_lacks_a_segment_that_replaces_it(sce
     await scene.until_uploaded()
     whole = scene.store.objects.pop(key := scene.keys(".log")[1])
     await asyncio.sleep(2 * GRACE_S)
-    assert keys(scene, HEAD) and any("lacks objects" in each for each in scene.tiering().archive.problems.values())
-    if cure == "take":
+    assert keys(scene, HEAD) and any("lacks objects" in each for each in scene.archive_manager().archive.problems.values())
+    if fix == "take":
         await take(scene)
     else:
         scene.store.objects[key] = whole
-    await scene.until(lambda: not keys(scene, "") and not scene.tiering().archive.problems)
+    await scene.until(lambda: not keys(scene, "") and not scene.archive_manager().archive.problems)
     assert records_of(await backup_of(scene)) == scene.written
 
 
@@ -226,7 +226,7 @@ async def test_a_follower_with_records_that_the_archive_lacks_asks_to_lead(scene
     del scene.store.objects[scene.keys(".log")[1]]
     await scene.start(3)
     await take(scene)
-    problems = scene.tiering(3).archive.problems
+    problems = scene.archive_manager(3).archive.problems
     await scene.until(lambda: any("Let broker 3 lead" in text for text in problems.values()))
     await scene.move_to(3, 2)
     await scene.until_remote(3)
@@ -244,14 +244,14 @@ async def test_a_follower_that_only_lags_reports_no_gap(scene: Scene, overlaps: 
     await scene.configure(remote_storage_enable="true", local_retention_ms=DAY_MS)
     await scene.until_uploaded()
     if overlaps:  # As after a failover, another segment begins inside the first one.
-        (remote,) = (await scene.tiering(3).archive.topic.sync()).partitions.values()
+        (remote,) = (await scene.archive_manager(3).archive.topic.sync()).partitions.values()
         remote.add(replace(remote.finished[0], id=bytes(16), start_offset=2, end_offset=3), SegmentState.COPY_FINISHED)
     await scene.configure(scenes.BROKER_CONFIGS, "", follower_replication_throttled_rate=200)
     move = {"name": TOPIC, "partitions": [{"partition_index": 0, "replicas": [2, 3]}]}
     await scene.ask_anyone(ApiKey.ALTER_PARTITION_REASSIGNMENTS, {"topics": [move], "timeout": 5000})
     for _ in range(100):
         await asyncio.sleep(1)
-        assert not scene.tiering(3).archive.problems
+        assert not scene.archive_manager(3).archive.problems
     assert scene.isr() == {2, 3}
 
 
@@ -262,11 +262,11 @@ async def test_a_follower_reports_no_gap_that_the_leader_is_filling(scene: Scene
     await scene.until_uploaded()
     await scene.configure(**OFF)
     scene.store.delay_s = 0.2
-    await scene.until(lambda: any(each.mark_count for each in scene.tiering().archive.topic.catalog.partitions.values()))
+    await scene.until(lambda: any(each.mark_count for each in scene.archive_manager().archive.topic.catalog.partitions.values()))
     await scene.configure(**ON)
     for _ in range(400):
         await asyncio.sleep(0.1)
-        assert not scene.tiering(3).archive.problems
+        assert not scene.archive_manager(3).archive.problems
     await scene.until_remote(3)
 
 
@@ -280,7 +280,7 @@ async def test_a_follower_does_not_ask_to_lead_while_the_leader_has_the_records(
     await scene.configure(**ON)
     await asyncio.sleep(4 * INTERVAL_S)
     assert scene.log(2).log_start_offset == 0
-    assert "Let broker" not in str(scene.tiering(3).archive.problems)
+    assert "Let broker" not in str(scene.archive_manager(3).archive.problems)
 
 
 @on_stage(3, archive_interval_ms=20_000, auto_leader_rebalance_enable="false")
@@ -302,7 +302,7 @@ async def test_a_follower_reports_a_marked_segment_that_ends_at_the_high_waterma
     await scene.configure(local_retention_bytes=0)
     await scene.start(2)
     await asyncio.sleep(30)
-    await scene.until(lambda: "Let broker 2 lead" in str(scene.tiering(2).archive.problems))
+    await scene.until(lambda: "Let broker 2 lead" in str(scene.archive_manager(2).archive.problems))
 
 
 def test_a_controller_that_was_replaced_does_not_confirm_that_tiering_is_off(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -319,7 +319,7 @@ def test_a_controller_that_was_replaced_does_not_confirm_that_tiering_is_off(mon
         await scene.until(lambda: any(cluster.nodes[node_id].is_active_controller for node_id in others))
         assert cluster.nodes[old].is_active_controller
         with pytest.raises(StoreError, match="has not confirmed"):
-            await scene.tiering(old).removals._confirm_off(mock.Mock(topic=TOPIC))
+            await scene.archive_manager(old).removals._confirm_off(mock.Mock(topic=TOPIC))
 
     real = scenes.FragileCluster
     monkeypatch.setattr(scenes, "FragileCluster", lambda **options: real(**options | {"voters": 3}))
@@ -332,7 +332,7 @@ async def test_a_copy_stays_if_the_segments_were_deleted_since_the_last_look(sce
     await scene.configure(**OFF)
     while scene.segments():  # noqa: ASYNC110 - `until` would let the next look come first.
         await asyncio.sleep(0.001)
-    with mock.patch.object(scene.tiering().archive.topic, "sync", side_effect=StoreError("no leader")):
+    with mock.patch.object(scene.archive_manager().archive.topic, "sync", side_effect=StoreError("no leader")):
         await scene.configure(**ON)
         await asyncio.sleep(2 * GRACE_S)
         assert records_of(await backup_of(scene)) == scene.written
@@ -342,7 +342,7 @@ async def test_a_copy_stays_if_the_segments_were_deleted_since_the_last_look(sce
 async def test_a_first_piece_without_a_head_is_deleted_when_tiering_is_switched_on(scene: Scene) -> None:
     await scene.create(**PLAIN)
     await asyncio.sleep(2)
-    scene.store.set_fault(StoreFault.HANGS, only=lambda method, key: method == "put" and key.startswith(COPIES + TOPIC) and key.endswith(".indexes"))
+    scene.store.set_fault(StoreFault.HANGS, only=lambda method, key: method == "put" and key.startswith(BACKUPS + TOPIC) and key.endswith(".indexes"))
     await scene.write(4)
     await scene.until(lambda: keys(scene, ".log"))
     await scene.configure(**ON)
@@ -353,7 +353,7 @@ async def test_a_first_piece_without_a_head_is_deleted_when_tiering_is_switched_
 @pytest.mark.parametrize("finishing_s", [0, 3])  # After that time, the catalog knows that the deletion has finished.
 @on_stage()
 async def test_an_upload_that_was_deleted_meanwhile_leaves_no_object(scene: Scene, finishing_s: int) -> None:
-    topic = scene.tiering(1).archive.topic
+    topic = scene.archive_manager(1).archive.topic
     append = topic.append
 
     async def append_later(name: Any, records: list[Any]) -> Any:
@@ -377,7 +377,7 @@ async def test_an_upload_that_was_deleted_meanwhile_leaves_no_object(scene: Scen
 @on_stage()
 async def test_segments_that_the_store_has_lost_in_silence_are_a_problem(scene: Scene) -> None:
     await archived(scene)
-    lost, problems = scene.keys("")[-3:], scene.tiering().archive.problems
+    lost, problems = scene.keys("")[-3:], scene.archive_manager().archive.problems
     for key in lost:
         del scene.store.objects[key]
     await asyncio.sleep(CHECK_INTERVALS * INTERVAL_S)

@@ -10,7 +10,7 @@ from unittest import mock
 import pytest
 
 from raftlog.broker.archive import shutdown_report
-from raftlog.broker.archive.claim import keeper_of
+from raftlog.broker.archive.claim import archive_coordinator_of
 from raftlog.broker.archive.renewals import CLAIMING
 from raftlog.broker.archive.report import report, unarchived_ms
 from raftlog.doctor.checks.archive import archive_notes, check_archive
@@ -28,11 +28,11 @@ BOTH_KINDS = pytest.mark.parametrize("configs", [{"remote_storage_enable": "fals
 
 
 def figure_ms(scene: Scene) -> float:
-    return at_once(unarchived_ms(scene.tiering()))
+    return at_once(unarchived_ms(scene.archive_manager()))
 
 
 def facts(scene: Scene) -> Facts:
-    return Facts(archives={node_id: at_once(report(scene.tiering(node_id))) for node_id in scene.cluster.running})
+    return Facts(archives={node_id: at_once(report(scene.archive_manager(node_id))) for node_id in scene.cluster.running})
 
 
 async def until_archived(scene: Scene) -> None:
@@ -142,32 +142,32 @@ async def test_a_broker_says_at_its_stop_what_the_archive_lacks(scene: Scene, co
         broker.leave = configure_and_leave
     elif case in ("new config", "unexpected error"):
         if case == "unexpected error":
-            scene.tiering().progress.finish = mock.AsyncMock(side_effect=KeyError("x"))
+            scene.archive_manager().progress.finish = mock.AsyncMock(side_effect=KeyError("x"))
         scene.store.set_fault(StoreFault.DOWN, only=lambda _, key: key.startswith("raftlog/state/"))
         await scene.configure(retention_ms=10**10)
     await scene.write(1)
     assert text in await last_words(scene)
 
 
-async def keeper_besides_controller(scene: Scene) -> int:
+async def coordinator_other_than_controller(scene: Scene) -> int:
     """Make a topic on node 1, and return a keeper that is another node."""
     await scene.create(1)
     await until_archived(scene)
-    if keeper_of(scene.cluster.newest) == 1:
+    if archive_coordinator_of(scene.cluster.newest) == 1:
         await scene.cluster.stop(1)
         await scene.start(1)
         await until_archived(scene)
     await asyncio.sleep(1)
-    return keeper_of(scene.cluster.newest)
+    return archive_coordinator_of(scene.cluster.newest)
 
 
 @pytest.mark.parametrize(("wait_s", "fault"), [(0.1, None), (0.5, None), (1, None), (3, None), (0.1, StoreFault.DOWN), (0.1, StoreFault.HANGS)])
 @on_stage(3)
 async def test_a_change_that_a_cut_off_keeper_has_missed_is_written_or_warned_of(scene: Scene, wait_s: float, fault: StoreFault | None) -> None:
-    cluster, keeper = scene.cluster, await keeper_besides_controller(scene)
-    for other in {1, 2, 3} - {keeper}:
-        cluster.network.cut(keeper, other)
-        cluster.network.cut(other, keeper)
+    cluster, coordinator = scene.cluster, await coordinator_other_than_controller(scene)
+    for other in {1, 2, 3} - {coordinator}:
+        cluster.network.cut(coordinator, other)
+        cluster.network.cut(other, coordinator)
     scene.store.set_fault(fault, only=lambda _, key: key.startswith("raftlog/state/"))
     config = {"name": "retention.ms", "value": str(10**10), "config_operation": 0}
     port = next(port for port in cluster.bootstrap_ports() if cluster.node_at(port) == 1)
@@ -184,12 +184,12 @@ async def test_a_change_that_a_cut_off_keeper_has_missed_is_written_or_warned_of
 @pytest.mark.parametrize("is_changed", [True, False])
 @on_stage(3)
 async def test_a_keeper_that_is_replaced_during_its_stop_still_says_what_it_has_not_written(scene: Scene, is_changed: bool) -> None:
-    keeper = await keeper_besides_controller(scene)
+    coordinator = await coordinator_other_than_controller(scene)
     scene.store.set_fault(StoreFault.HANGS, only=lambda _, key: key.startswith("raftlog/state/"))
     if is_changed:
         await scene.configure(retention_ms=10**10)
-    words = await last_words(scene, keeper)
-    assert keeper_of(scene.cluster.newest) != keeper
+    words = await last_words(scene, coordinator)
+    assert archive_coordinator_of(scene.cluster.newest) != coordinator
     assert "the last changes of topics" in words if is_changed else words == LEFT_NOTHING
 
 
@@ -200,7 +200,7 @@ async def test_the_keeper_writes_the_last_changes_at_its_stop(scene: Scene, requ
     await until_archived(scene)
     scene.store.delay_s = request_s
     await scene.configure(retention_ms=10**10)
-    assert scene.tiering().keeper.has_urgent_changes
+    assert scene.archive_manager().coordinator.has_urgent_changes
     assert await last_words(scene) == LEFT_NOTHING
     state = await read_state(scene.store.client(), notice=pytest.fail)
     assert state.image.topic_configs(TOPIC)["retention.ms"] == str(10**10)
@@ -214,18 +214,18 @@ async def test_a_new_archive_is_not_up_to_date_before_it_has_all_records(scene: 
     await scene.write(4)
     await asyncio.sleep(310)
     await until_archived(scene)
-    await scene.tiering().progress.write()  # The next report, which confirms the claim, is 100 s away.
+    await scene.archive_manager().progress.write()  # The next report, which confirms the claim, is 100 s away.
     scene.store.objects.clear()
     await asyncio.sleep(61)
-    assert CLAIMING in scene.tiering().archive.problems
+    assert CLAIMING in scene.archive_manager().archive.problems
     await scene.configure(BROKER_CONFIGS, "", archive_claim="new")
-    await scene.until(lambda: CLAIMING not in scene.tiering().archive.problems)
+    await scene.until(lambda: CLAIMING not in scene.archive_manager().archive.problems)
     if then == "stop":
         settings = scene.cluster.nodes[1].settings
         assert await last_words(scene) != LEFT_NOTHING or records_of(await read_backup(scene.store, settings)) == scene.written
         return
     if then != "doctor":
-        await scene.tiering().archive.claim.confirm()
+        await scene.archive_manager().archive.claim.confirm()
     assert figure_ms(scene) == math.inf
     await until_archived(scene)
     assert records_of(await backup_of(scene)) == scene.written

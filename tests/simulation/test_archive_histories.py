@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from raftlog.core.archive.backups import COPIES, HEAD
+from raftlog.core.archive.backups import BACKUPS, HEAD
 from raftlog.core.archive.progress import PROGRESS
 from raftlog.core.archive.state import STATES
 from raftlog.core.archive.takes import TAKES
@@ -101,7 +101,7 @@ async def test_the_copy_and_the_partitions_of_the_other_cluster_are_not_restored
     await scene.write(1, partition=1)
     await saved(scene)
     await run_from(scene, old, count=1)
-    scene.store.set_fault(StoreFault.DOWN, only=lambda _, key: key.startswith(COPIES) and key.endswith(HEAD))
+    scene.store.set_fault(StoreFault.DOWN, only=lambda _, key: key.startswith(BACKUPS) and key.endswith(HEAD))
     await take(scene)
     backup = await backup_of(scene)
     assert (TOPIC, 1) not in backup.logs
@@ -123,11 +123,15 @@ async def test_records_that_an_exchanged_archive_lacks_stay_on_the_disk_and_are_
     scene.store.objects = older if is_refused else {key: each for key, each in scene.store.objects.items() if key in older or TOPIC not in key}
     await scene.configure(local_retention_bytes=0)
     await asyncio.sleep(SETTLED_S)
-    assert scene.log().log_start_offset <= 3 and any("archive.claim=take" in each for each in scene.tiering().archive.problems.values())
+    assert scene.log().log_start_offset <= 3 and any("archive.claim=take" in each for each in scene.archive_manager().archive.problems.values())
     await take(scene)
     await scene.until_remote()
     backup = await backup_of(scene)
-    assert (records_of(backup), backup.losses, scene.tiering().archive.problems) == (scene.written, [], {}) and await scene.read() == scene.written
+    assert (records_of(backup), backup.losses, scene.archive_manager().archive.problems) == (
+        scene.written,
+        [],
+        {},
+    ) and await scene.read() == scene.written
 
 
 @on_stage()
@@ -146,9 +150,9 @@ async def test_a_take_that_undoes_a_restore_uploads_missing_segments_again(scene
 @on_stage()
 async def test_a_broker_that_is_stopping_logs_no_failure_as_an_error(scene: Scene) -> None:
     await asyncio.sleep(SETTLED_S)
-    await scene.tiering(1).finish()
+    await scene.archive_manager(1).finish()
     scene.store.set_fault(StoreFault.DOWN)
-    await scene.until(lambda: scene.tiering(1).archive.problems)
+    await scene.until(lambda: scene.archive_manager(1).archive.problems)
     assert not list(filter(is_outage, scene.cluster.failures))
 
 
@@ -157,10 +161,10 @@ async def test_a_restored_cluster_does_not_rely_on_the_copy_of_the_former_one(sc
     await scene.create(**PLAIN)
     await scene.write(4)
     await asyncio.sleep(SETTLED_S)
-    key = max(key for key in scene.store.objects if key.startswith(COPIES + TOPIC) and key.endswith(".log"))
+    key = max(key for key in scene.store.objects if key.startswith(BACKUPS + TOPIC) and key.endswith(".log"))
     scene.store.objects[key] = scene.store.objects[key][::-1]
     assert (await backup_of(scene)).losses
-    link = await take_over(scene.store.client(), cluster_id=scene.tiering().archive.claim.cluster_id, now_ms=0, random=random.Random(0))
+    link = await take_over(scene.store.client(), cluster_id=scene.archive_manager().archive.claim.cluster_id, now_ms=0, random=random.Random(0))
     await scene.cluster.nodes[1].broker.channel.request(ApiKey.INCREMENTAL_ALTER_CONFIGS, setting(link.token.config_name), timeout_ms=5000)
     await scene.until(lambda: key not in scene.store.objects)
     backup = await backup_of(scene)
@@ -173,7 +177,7 @@ async def test_a_deleted_topic_comes_back_without_its_deleted_records(scene: Sce
     await scene.create(**configs)
     await scene.write(3)
     await asyncio.sleep(SETTLED_S)
-    scene.store.set_fault(StoreFault.DOWN, only=lambda _, key: key.startswith(COPIES))
+    scene.store.set_fault(StoreFault.DOWN, only=lambda _, key: key.startswith(BACKUPS))
     await scene.delete_records(2)
     await asyncio.sleep(1)
     reports = {key for key in scene.store.objects if key.startswith(PROGRESS)}

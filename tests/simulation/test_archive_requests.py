@@ -32,7 +32,7 @@ async def request(scene: Scene, value: str) -> None:
 
 async def refusal(scene: Scene) -> str:
     await asyncio.sleep(SETTLED_S)
-    return scene.tiering().archive.problems.get(CLAIMING, "")
+    return scene.archive_manager().archive.problems.get(CLAIMING, "")
 
 
 async def restore(scene: Scene, cluster_id: str = "restored") -> None:
@@ -127,9 +127,13 @@ async def test_an_archive_is_taken_back_from_restores_whose_clusters_never_ran(s
     await scene.write(3)
     assert "If the restore was a mistake" in await refusal(scene)
     await request(scene, "take")
-    assert not [each for each in at_once(scene.tiering().status()).partitions if each.strays.segment_count]
+    assert not [each for each in at_once(scene.archive_manager().status()).partitions if each.strays.segment_count]
     backup = await backup_of(scene)
-    assert (records_of(backup), backup.losses, scene.tiering().archive.problems) == (scene.written, [], {}) and await scene.read() == scene.written
+    assert (records_of(backup), backup.losses, scene.archive_manager().archive.problems) == (
+        scene.written,
+        [],
+        {},
+    ) and await scene.read() == scene.written
 
 
 @pytest.mark.parametrize("is_restored_again", [False, True])

@@ -11,7 +11,7 @@ from unittest import mock
 import pytest
 
 from raftlog.broker.archive import partition_backup as copying
-from raftlog.core.archive.backups import COPIES, HEAD, Head, copy_key, parse_key
+from raftlog.core.archive.backups import BACKUPS, HEAD, Head, backup_key, parse_key
 from raftlog.core.archive.progress import PROGRESS, Position
 from raftlog.core.archive.status import PartitionStatus
 from raftlog.ids import TRANSACTION_STATE_TOPIC, TopicPartition
@@ -19,8 +19,8 @@ from raftlog.protocol.batches import Record, encode_batch
 from raftlog.protocol.messages import ApiKey
 from raftlog.restore.sources import read_whole
 from raftlog.slices import at_once
-from raftlog.storage.archive.archived_backups import list_copies, read_head, read_progress
-from raftlog.storage.compaction.compaction_round import LogCleaning
+from raftlog.storage.archive.archived_backups import list_backups, read_head, read_progress
+from raftlog.storage.compaction.compaction_round import CompactionRound
 from raftlog.testing.simulation.memory_store import StoreFault
 from tests.seeds import seeds
 from tests.simulation.cluster.archive.scenes import BATCH_BYTES, BROKER_CONFIGS, T0, TOPIC, Scene, on_stage
@@ -37,7 +37,7 @@ SCHEMAS = "_schemas"
 
 
 def keys(scene: Scene, suffix: str = "", topic: str = TOPIC) -> list[str]:
-    return sorted(key for key in scene.store.objects if key.startswith(f"{COPIES}{topic}-") and key.endswith(suffix))
+    return sorted(key for key in scene.store.objects if key.startswith(f"{BACKUPS}{topic}-") and key.endswith(suffix))
 
 
 def head_at(scene: Scene, key: str) -> Head:
@@ -56,9 +56,9 @@ async def until_copied(scene: Scene) -> Head:
 async def restored(scene: Scene) -> list[tuple[int, bytes | None]]:
     """Return the offsets and values that a restore would read."""
     store = scene.store.client()
-    ((name, listing),) = [each for each in (await list_copies(store)).items() if each[0].topic == TOPIC]
+    ((name, listing),) = [each for each in (await list_backups(store)).items() if each[0].topic == TOPIC]
     head = await read_head(store, name, listing, notice=pytest.fail)
-    parts = [part for piece in head.pieces async for part in read_whole(store, copy_key(name, piece.stamp), piece.size_bytes)]
+    parts = [part for piece in head.pieces async for part in read_whole(store, backup_key(name, piece.stamp), piece.size_bytes)]
     content = b"".join(batch.content for part in parts for batch in part)
     return [(record.offset, record.value) for record in seen_in(content)[0] if record.offset >= head.start_offset]
 
@@ -68,7 +68,7 @@ async def position(scene: Scene) -> Position | None:
 
 
 def status(scene: Scene) -> PartitionStatus:
-    return next(each for each in at_once(scene.tiering().status()).partitions if each.name == (TOPIC, 0))
+    return next(each for each in at_once(scene.archive_manager().status()).partitions if each.name == (TOPIC, 0))
 
 
 def requests_for(scene: Scene, prefix: str) -> list[tuple[str, str]]:
@@ -115,7 +115,7 @@ async def test_a_copy_is_continued_by_the_next_leader_and_costs_nothing_while_id
     assert await restored(scene) == scene.written
     await scene.until(lambda: len(keys(scene)) == 1 + 3 * len(second.pieces))
     await asyncio.sleep(GRACE_S + 1)
-    requests = requests_for(scene, COPIES)
+    requests = requests_for(scene, BACKUPS)
     await asyncio.sleep(GRACE_S + 1)
     assert not requests and len([key for key in scene.store.objects if key.startswith(PROGRESS)]) <= 3 * 4
     assert (status(scene).unarchived_ms, status(scene).remote[:2]) == (0, (len(second.pieces), 9 * BATCH_BYTES))
@@ -130,7 +130,7 @@ async def test_deleted_records_are_reported_soon_and_a_clean_stop_uploads_the_re
     await asyncio.sleep(5)
     found = await position(scene)
     assert (found.start_offset, found.archived_end, found.high_watermark) == (2, 2, 6) and not keys(scene)
-    written_ms = scene.tiering().archive.clock.wall_ms()
+    written_ms = scene.archive_manager().archive.clock.wall_ms()
     await scene.cluster.stop(1)
     found = await position(scene)
     assert await restored(scene) == scene.written[2:] and found.archived_end == 6 and found.complete_ms >= written_ms
@@ -221,12 +221,12 @@ async def test_a_former_leader_that_is_cut_off_deletes_nothing(scene: Scene) -> 
     await scene.write(1)
     for other in (1, 3):
         scene.cluster.network.cut(2, other)
-    with mock.patch.object(scene.tiering(2).archive.store, "delete", wraps=scene.tiering(2).archive.store.delete) as delete:
+    with mock.patch.object(scene.archive_manager(2).archive.store, "delete", wraps=scene.archive_manager(2).archive.store.delete) as delete:
         await scene.until(lambda: scene.leader() == 3)
         await scene.write(3)
         head = await until_copied(scene)
         await asyncio.sleep(2 * GRACE_S + 1)
-    assert not [key for call in delete.call_args_list for key in call.args[0] if key.startswith(COPIES)]
+    assert not [key for call in delete.call_args_list for key in call.args[0] if key.startswith(BACKUPS)]
     assert newest(scene) == head and await restored(scene) == scene.written
     assert (await position(scene)).leader_epoch == head.stamp.leader_epoch
 
@@ -247,7 +247,7 @@ async def test_a_copy_and_remote_segments_take_over_from_each_other(scene: Scene
     await until_copied(scene)
     await scene.configure(BROKER_CONFIGS, "", archive_exclude_topics="eve*")
     await scene.until(lambda: not keys(scene))
-    scene.store.set_fault(StoreFault.DOWN, only=lambda _, key: key.startswith(COPIES))
+    scene.store.set_fault(StoreFault.DOWN, only=lambda _, key: key.startswith(BACKUPS))
     await scene.configure(BROKER_CONFIGS, "", archive_exclude_topics="other")
     await scene.configure(remote_storage_enable="false", remote_log_delete_on_disable="true")
     await asyncio.sleep(INTERVAL_S)
@@ -285,7 +285,7 @@ async def test_a_new_archive_gets_all_copies_again(scene: Scene) -> None:
     await scene.write(4)
     await until_copied(scene)
     scene.store.objects.clear()
-    await scene.until(lambda: "claiming the archive" in scene.tiering().archive.problems)
+    await scene.until(lambda: "claiming the archive" in scene.archive_manager().archive.problems)
     await scene.configure(BROKER_CONFIGS, "", archive_claim="new")
     await until_copied(scene)
     assert await restored(scene) == scene.written
@@ -327,7 +327,7 @@ async def test_a_tombstone_that_is_removed_during_an_outage_still_deletes_its_ke
 @on_stage(3)
 async def test_a_renewal_keeps_tombstones_through_failures_but_not_for_ever(scene: Scene) -> None:
     await scene.create(2, 3, **COMPACTED)
-    scene.store.set_fault(StoreFault.DOWN, only=lambda method, key: method == "put" and key.startswith(COPIES))
+    scene.store.set_fault(StoreFault.DOWN, only=lambda method, key: method == "put" and key.startswith(BACKUPS))
     await put(scene, b"0", None)
     await scene.until(lambda: scene.log().keeps_tombstones)
     scene.store.set_fault(StoreFault.DOWN)
@@ -343,15 +343,15 @@ async def test_a_renewal_keeps_tombstones_through_failures_but_not_for_ever(scen
     await scene.until(lambda: not scene.log().keeps_tombstones)
 
 
-async def churn(scene: Scene, name: str, chance: random.Random, until_s: float) -> None:
+async def churn(scene: Scene, name: str, rng: random.Random, until_s: float) -> None:
     """Write and delete a few keys in transactions, which overlap with those of other producers."""
     producer = scene.transactional(name)
 
     async def work() -> bool:
-        for _ in range(chance.randint(1, 3)):
-            await producer.write(TOPIC, 0, [(b"%d" % chance.randrange(25), chance.choice([None, chance.randbytes(200)]))])
-            await asyncio.sleep(chance.uniform(0, 0.3))
-        return chance.random() < 0.7
+        for _ in range(rng.randint(1, 3)):
+            await producer.write(TOPIC, 0, [(b"%d" % rng.randrange(25), rng.choice([None, rng.randbytes(200)]))])
+            await asyncio.sleep(rng.uniform(0, 0.3))
+        return rng.random() < 0.7
 
     while scene.cluster.loop.time() < until_s:
         await producer.transact(work)
@@ -361,7 +361,7 @@ async def churn(scene: Scene, name: str, chance: random.Random, until_s: float) 
 @on_stage(3, archive_interval_ms=1000, log_cleaner_backoff_ms=100)
 async def test_each_head_has_the_keys_of_the_log_although_compaction_runs(scene: Scene, seed: int) -> None:
     await scene.create(**COMPACTED)
-    chance, watch, checked = random.Random(seed), TierWatch(scene.cluster, {TOPIC: -1}), set()
+    rng, watch, checked = random.Random(seed), TierWatch(scene.cluster, {TOPIC: -1}), set()
     until_s, scene.store.slow_s = scene.cluster.loop.time() + 25, 0.4
 
     def check_heads() -> None:
@@ -370,24 +370,24 @@ async def test_each_head_has_the_keys_of_the_log_although_compaction_runs(scene:
             checked.add(key)
             name, head = parse_key(key)[0], head_at(scene, key)
             history = b"".join(batch.content for batch in watch.committed[TopicPartition(TOPIC, 0)] if batch.end <= head.end_offset)
-            content = b"".join(scene.store.objects[copy_key(name, piece.stamp) + ".log"] for piece in head.pieces)
+            content = b"".join(scene.store.objects[backup_key(name, piece.stamp) + ".log"] for piece in head.pieces)
             assert table_of(content) == table_of(history) and not head.strays, key
 
-    def look_first(right: Any, cleaning: LogCleaning) -> Any:
+    def look_first(right: Any, cleaning: CompactionRound) -> Any:
         watch.look()
         return right(cleaning)
 
     async def disturb() -> None:
         while scene.cluster.loop.time() < until_s:
-            fault = chance.choice([None, StoreFault.SLOW, StoreFault.SLOW, StoreFault.DOWN, StoreFault.LATE, StoreFault.LOSES_REPLIES])
-            scene.store.set_fault(fault, chance=chance.choice([0.1, 1]), only=lambda _, key: key.startswith(COPIES + TOPIC))
-            if chance.random() < 0.2:
-                await scene.move_to(*chance.sample([1, 2, 3], 3))
-            await asyncio.sleep(chance.uniform(0, 3))
+            fault = rng.choice([None, StoreFault.SLOW, StoreFault.SLOW, StoreFault.DOWN, StoreFault.LATE, StoreFault.LOSES_REPLIES])
+            scene.store.set_fault(fault, probability=rng.choice([0.1, 1]), only=lambda _, key: key.startswith(BACKUPS + TOPIC))
+            if rng.random() < 0.2:
+                await scene.move_to(*rng.sample([1, 2, 3], 3))
+            await asyncio.sleep(rng.uniform(0, 3))
         scene.store.set_fault(None)
 
-    with around(LogCleaning, "run", look_first), mock.patch.multiple(copying, SMALL_BYTES=700, COMPACTED_BYTES=700):
-        work = asyncio.gather(disturb(), *(churn(scene, name, chance, until_s) for name in "ab"))
+    with around(CompactionRound, "run", look_first), mock.patch.multiple(copying, SMALL_BYTES=700, COMPACTED_BYTES=700):
+        work = asyncio.gather(disturb(), *(churn(scene, name, rng, until_s) for name in "ab"))
         while not work.done():
             check_heads()
             await asyncio.wait([work], timeout=0.2)
@@ -410,10 +410,10 @@ async def test_schemas_are_archived_at_once_and_before_records(scene: Scene, con
     await put(scene, b"1", b"first", SCHEMAS)
     await asyncio.sleep(1)
     assert newest(scene, SCHEMAS).end_offset == 1
-    scene.store.set_fault(StoreFault.DOWN, only=lambda method, key: method == "put" and key.startswith(COPIES + SCHEMAS))
+    scene.store.set_fault(StoreFault.DOWN, only=lambda method, key: method == "put" and key.startswith(BACKUPS + SCHEMAS))
     await put(scene, b"2", b"second", SCHEMAS)
     await scene.write(4)
-    await scene.until(lambda: any("has not copied _schemas-0" in error for error in scene.tiering().archive.problems.values()))
+    await scene.until(lambda: any("has not copied _schemas-0" in error for error in scene.archive_manager().archive.problems.values()))
     assert not keys(scene) and not scene.keys("")
     scene.store.set_fault(None)
     await scene.until(lambda: not status(scene).unarchived_ms)
@@ -434,7 +434,7 @@ async def test_records_wait_for_the_schemas_of_the_present_leader(scene: Scene) 
         await put(scene, key, b"lost", SCHEMAS)
     await scene.until(lambda: (head := newest(scene, SCHEMAS)) and head.end_offset == 2)
     await scene.cluster.stop(2)
-    scene.store.set_fault(StoreFault.DOWN, only=lambda method, key: method == "put" and key.startswith(COPIES + SCHEMAS))
+    scene.store.set_fault(StoreFault.DOWN, only=lambda method, key: method == "put" and key.startswith(BACKUPS + SCHEMAS))
     await scene.start(3)
     await scene.until(lambda: schemas_leader() == 3)
     await asyncio.sleep(1)
@@ -479,7 +479,7 @@ async def test_the_status_counts_an_outage_also_on_a_new_leader(scene: Scene, co
     await asyncio.sleep(0.1)
     assert 10_000 <= status(scene).unarchived_ms < 15_000
     scene.store.set_fault(None)
-    await scene.until(lambda: not status(scene).unarchived_ms and not scene.tiering().archive.problems)
+    await scene.until(lambda: not status(scene).unarchived_ms and not scene.archive_manager().archive.problems)
 
 
 @on_stage()
@@ -489,7 +489,7 @@ async def test_copies_and_the_status_work_while_the_catalog_cannot_be_read(scene
     await until_copied(scene)
     with contextlib.ExitStack() as stack:
         for node_id in scene.cluster.node_ids:
-            stack.enter_context(mock.patch.object(scene.tiering(node_id).archive.topic, "sync", asyncio.Event().wait))
+            stack.enter_context(mock.patch.object(scene.archive_manager(node_id).archive.topic, "sync", asyncio.Event().wait))
         await scene.write(1)
         await until_copied(scene)
         await scene.configure(remote_storage_enable="true")

@@ -11,7 +11,7 @@ import pytest
 from raftlog.errors import StorageError
 from raftlog.testing.simulation.memory_files import MemoryFiles
 from tests.seeds import seeds
-from tests.simulation.cluster.archive import run as tiering
+from tests.simulation.cluster.archive import run as archive_run
 from tests.simulation.cluster.damage.harms import BLOCK_BYTES, FLIP, UNREADABLE, Harm, of_file
 from tests.simulation.cluster.damage.scenes import SCENES, Scene
 from tests.simulation.cluster.damage.watch import COPIED, DamageWatch
@@ -35,7 +35,7 @@ def test_damage_is_healed_among_other_faults(seed: int) -> None:
 
 @pytest.mark.parametrize("seed", seeds(1, 21, short=0, long=4))
 def test_damage_of_tiered_topics_is_healed(seed: int) -> None:
-    outcome = tiering.simulate(seed, faults_until_s=FAULTS_UNTIL_S, damage=True)
+    outcome = archive_run.simulate(seed, faults_until_s=FAULTS_UNTIL_S, damage=True)
     assert not outcome.problems, f"scripts/simulate --damage --tiered --no-operator --seed {seed} --seeds 1 --faults-until {FAULTS_UNTIL_S:g}"
 
 

@@ -10,7 +10,7 @@ from unittest import mock
 
 import pytest
 
-from raftlog.broker.archive.claim import keeper_of
+from raftlog.broker.archive.claim import archive_coordinator_of
 from raftlog.broker.archive.freeing import PREVIEW_BYTES_MAX
 from raftlog.broker.archive.recorder import Recorder
 from raftlog.doctor.checks.archive import check_archive
@@ -49,7 +49,7 @@ def full(scene: Scene) -> Iterator[None]:
 
 
 async def free(scene: Scene, order: str = FREE) -> tuple[str, ...]:
-    scene.tiering(1).requests.obey(order)
+    scene.archive_manager(1).requests.obey(order)
     found = await answer(scene, FREED)
     assert not found.error
     return found.lines
@@ -145,13 +145,13 @@ async def test_making_room_keeps_all_that_the_newest_moment_has(scene: Scene, co
 @on_stage(2, archive_history_ms=3_600_000)
 async def test_a_mistake_after_the_preview_can_be_undone(scene: Scene, tmp_path: Path, configs: dict[str, object]) -> None:
     async def ask(node: int, question: str) -> Answer:
-        while (found := await scene.tiering(node).requests.answer(question)).is_pending:
+        while (found := await scene.archive_manager(node).requests.answer(question)).is_pending:
             pass
         assert not found.error
         return found
 
-    await scene.until(lambda: keeper_of(scene.cluster.newest) > 0)
-    (other,) = set(scene.cluster.node_ids) - {keeper_of(scene.cluster.newest)}
+    await scene.until(lambda: archive_coordinator_of(scene.cluster.newest) > 0)
+    (other,) = set(scene.cluster.node_ids) - {archive_coordinator_of(scene.cluster.newest)}
     program = Program(scene)
     await program.create("later", TIERED)
     await program.write("later", [(None, b"value")])
@@ -169,7 +169,7 @@ async def test_a_mistake_after_the_preview_can_be_undone(scene: Scene, tmp_path:
     await until_archived(scene)
     for order in (FREE_UNNEEDED, FREE, FREE_MOMENTS):
         for node, preview in previews.items():
-            scene.tiering(node).requests.obey(f"{order} {preview.preview_id}")
+            scene.archive_manager(node).requests.obey(f"{order} {preview.preview_id}")
             await ask(node, FREED)
     await asyncio.sleep(2 * SETTLED_S)
     selection = Selection(at=before_mistake.time_ms, verifies=True)
@@ -375,14 +375,14 @@ async def test_an_interrupted_last_step_costs_only_deleted_records_and_names_the
 
 @on_stage(2, archive_history_ms=3_600_000)
 async def test_no_broker_deletes_records_before_the_moments_that_have_them(scene: Scene, tmp_path: Path) -> None:
-    await scene.until(lambda: keeper_of(scene.cluster.newest) > 0)
-    (other,) = set(scene.cluster.node_ids) - {keeper_of(scene.cluster.newest)}
+    await scene.until(lambda: archive_coordinator_of(scene.cluster.newest) > 0)
+    (other,) = set(scene.cluster.node_ids) - {archive_coordinator_of(scene.cluster.newest)}
     await scene.create(other)
     await scene.write(6)
     await until_archived(scene)
     await scene.delete_records(6)
     await until_archived(scene)
-    scene.tiering(other).requests.obey(FREE)
+    scene.archive_manager(other).requests.obey(FREE)
     await scene.until(lambda: not scene.keys(".log"))
     survey = await survey_of(scene, dict(scene.store.objects), tmp_path, Selection(verifies=True))
     assert survey.damaged_moments == []

@@ -52,7 +52,7 @@ class InterruptedTruncation(Run):
         cluster.network.join(())
         cluster.start(ahead)
         await until(lambda: cluster.nodes.get(ahead) and cluster.nodes[ahead].broker)
-        assert not cluster.nodes[ahead].logs.standing.doubtful
+        assert not cluster.nodes[ahead].logs.log_trust.untrusted
 
         cluster.start(leader)
         await cluster.wait_until_whole()

@@ -27,7 +27,7 @@ SLOW = {"segment_bytes": PER_MERGED * BATCH_BYTES + 100, "retention_ms": -1}
 
 
 def remote_of(scene: Scene) -> RemotePartition:
-    (remote,) = scene.tiering().archive.topic.catalog.partitions.values()
+    (remote,) = scene.archive_manager().archive.topic.catalog.partitions.values()
     return remote
 
 
@@ -138,7 +138,7 @@ async def test_the_sources_stay_until_a_whole_merged_segment_has_their_records(
     key = key_of(remote_of(scene).name, first) + LOG
     scene.store.objects[key] = bytes(first.size_bytes)
     await until_tidy(scene, [(0, 1), (1, 6), (6, 7)])
-    assert key not in scene.store.objects and not scene.tiering().archive.problems
+    assert key not in scene.store.objects and not scene.archive_manager().archive.problems
     await check_records(scene)
     scene.cluster.failures[:] = [each for each in scene.cluster.failures if key not in each]
 
@@ -151,7 +151,7 @@ async def test_a_damaged_source_is_reported_and_left_out(scene: Scene) -> None:
     scene.store.objects[key] = bytes(len(scene.store.objects[key]))
     await trickle(scene, 5)
     await until_tidy(scene, [(0, 1), (1, 2), (2, 7), (7, 8)])
-    assert any(key in problem for problem in scene.tiering().archive.problems.values())
+    assert any(key in problem for problem in scene.archive_manager().archive.problems.values())
     scene.cluster.failures[:] = [each for each in scene.cluster.failures if key not in each]
 
 
@@ -174,4 +174,4 @@ async def test_a_rehearsal_follows_the_merges_of_the_owner(scene: Scene) -> None
     assert not (await scene.fetch({0: 2}))[0].records
     await asyncio.sleep(UPLOAD_S)
     assert await scene.read() == scene.written
-    assert (scene.tiering().archive.problems, scene.store.objects) == ({}, objects)
+    assert (scene.archive_manager().archive.problems, scene.store.objects) == ({}, objects)

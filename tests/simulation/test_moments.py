@@ -12,7 +12,7 @@ import pytest
 from raftlog.broker.archive import cuts as cuts_module
 from raftlog.broker.archive.report import report
 from raftlog.client.errors import InvalidArgument
-from raftlog.core.archive.backups import COPIES
+from raftlog.core.archive.backups import BACKUPS
 from raftlog.core.archive.moment_steps import Answer, Question, Step
 from raftlog.core.archive.moments import MOMENTS, MomentId
 from raftlog.core.archive.state import DELETED
@@ -54,7 +54,7 @@ async def numbers_in(scene: Scene, topic: str) -> list[int]:
 
 
 def hold_uploads(scene: Scene, topic: str) -> None:
-    scene.store.set_fault(StoreFault.HANGS, only=lambda _, key: key.startswith((f"{topic}-", f"{COPIES}{topic}-")))
+    scene.store.set_fault(StoreFault.HANGS, only=lambda _, key: key.startswith((f"{topic}-", f"{BACKUPS}{topic}-")))
 
 
 async def with_work(scene: Scene, configs: dict[str, str]) -> Program:
@@ -108,7 +108,7 @@ async def test_a_moment_has_the_leader_epochs_from_its_start_on(scene: Scene) ->
     await scene.create()
     await scene.write(6)
     await scene.until_remote()
-    cuts = scene.tiering().cuts
+    cuts = scene.archive_manager().cuts
 
     async def move_start(right: Any, recording: Any) -> None:
         await right(recording)
@@ -118,7 +118,7 @@ async def test_a_moment_has_the_leader_epochs_from_its_start_on(scene: Scene) ->
 
     def end_of(right: Any, cut: Any) -> Any:
         end = right(cut)
-        if cut.copy.led.name.topic == TOPIC:
+        if cut.backup.progress.name.topic == TOPIC:
             ends.append((cut.start_offset, end.epochs))
         return end
 
@@ -161,7 +161,7 @@ async def test_an_open_transaction_holds_the_moment_back_and_costs_other_topics_
         await producer.write("done", 0, values(0))
         await program.write("work", values(6))
         await asyncio.sleep(3 * INTERVAL_S)
-        assert "done-0 has an open transaction" in at_once(report(scene.tiering(1))).moment_holder
+        assert "done-0 has an open transaction" in at_once(report(scene.archive_manager(1))).moment_holder
         for at, count in ((None, 7), ("latest", 6)):
             restored, findings = await restore(scene.store, Selection(at=at))
             assert await numbers_in(restored, "work") == list(range(count))
@@ -174,7 +174,7 @@ async def test_an_open_transaction_holds_the_moment_back_and_costs_other_topics_
     with mock.patch("tests.simulation.cluster.transactional.TIMEOUT_MS", 60_000):
         assert await producer.transact(stay_open) == "ok"
     await asyncio.sleep(INTERVAL_S)
-    assert at_once(report(scene.tiering(1))).moment_behind_ms == 0
+    assert at_once(report(scene.archive_manager(1))).moment_behind_ms == 0
 
 
 @on_stage(3)
@@ -215,7 +215,7 @@ async def test_records_after_the_cut_do_not_compact_those_of_the_moment(scene: S
     program = Program(scene)
     await program.create("table", COMPACTED)
     await asyncio.sleep(INTERVAL_S)
-    scene.store.set_fault(StoreFault.DOWN, only=lambda _, key: key.startswith(f"{COPIES}table-"))
+    scene.store.set_fault(StoreFault.DOWN, only=lambda _, key: key.startswith(f"{BACKUPS}table-"))
     await program.write("table", [(b"key", b"0".ljust(900))])
     log = scene.cluster.nodes[1].logs.get(TopicPartition("table", 0))
     await scene.until(lambda: log.compaction_limit == 1)
@@ -235,7 +235,7 @@ async def test_a_group_in_a_gap_of_compaction_skips_no_input(scene: Scene, wrong
     """The damage moves a batch from after the group's offset to before it."""
     program = Program(scene)
     await program.create("table", COMPACTED)
-    scene.store.set_fault(StoreFault.DOWN, only=lambda _, key: key.startswith(f"{COPIES}table-"))
+    scene.store.set_fault(StoreFault.DOWN, only=lambda _, key: key.startswith(f"{BACKUPS}table-"))
     for number, key in enumerate((b"a", b"b", b"b", b"b", b"b", b"c")):
         await program.write("table", [(key, (b"%d" % number).ljust(900))])
     await program.commit("stage", "table", 2)
@@ -401,7 +401,7 @@ async def test_an_idle_cluster_replaces_a_lost_moment(scene: Scene, tmp_path: Pa
         del scene.store.objects[newest.key]
     else:
         scene.store.objects[newest.key] = b"damaged"
-        scene.tiering(1).requests.obey(NOW)
+        scene.archive_manager(1).requests.obey(NOW)
     await asyncio.sleep(2 * INTERVAL_S)
     _, findings = await planned(scene, tmp_path)
     assert (findings.moved_groups, findings.losses) == ([], [])
@@ -566,7 +566,7 @@ async def check_no_input_is_skipped(scene: Scene) -> None:
     """Restore each moment. None may have the new topic with the offset of the former one."""
     await asyncio.sleep(2 * INTERVAL_S)
     offsets = []
-    for moment_id in await list_moments(scene.tiering(1).archive.store):
+    for moment_id in await list_moments(scene.archive_manager(1).archive.store):
         restored, _ = await restore(scene.store, Selection(at=moment_id.time_ms))
         if TOPIC in restored.cluster.newest.topics and len(await numbers_in(restored, TOPIC)) == 3:
             offsets.append(await Program(restored).committed("stage", TOPIC))
@@ -587,7 +587,7 @@ async def test_a_moment_is_given_up_if_a_topic_is_recreated_after_the_groups_wer
     program = await with_offset(scene)
     coordinator = scene.cluster.node_at(await coordinator_of(program, "stage"))
     (other,) = set(scene.cluster.node_ids) - {coordinator}
-    cuts = scene.tiering(other).cuts
+    cuts = scene.archive_manager(other).cuts
     answer, recreated = cuts.answer, asyncio.Event()
 
     async def answer_late(question: Question) -> Answer:

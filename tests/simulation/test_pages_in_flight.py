@@ -35,14 +35,14 @@ def lent() -> Iterator[list[int]]:
         right(self, transport)
         self.sends_files = True
 
-    def lend(right: Any, self: MemoryFile, offset: int, size_bytes: int, head: Any) -> Any:
+    def zero_copy_range(right: Any, self: MemoryFile, offset: int, size_bytes: int, head: Any) -> Any:
         sizes.append(size_bytes)
         return right(self, offset, size_bytes, head)
 
     with (
-        mock.patch.object(zero_copy, "LENT_BYTES_MIN", 1),
+        mock.patch.object(zero_copy, "ZERO_COPY_BYTES_MIN", 1),
         around(ServerConnection, "connection_made", connection_made),
-        around(MemoryFile, "lend", lend),
+        around(MemoryFile, "zero_copy_range", zero_copy_range),
     ):
         yield sizes
 
@@ -79,7 +79,7 @@ def test_the_planted_bug_of_a_cut_in_place_is_caught(lent: list[int]) -> None:
             right(self, size_bytes)
         except AssertionError as error:  # Otherwise the follower would try again until the run's timeout.
             caught.append(str(error))
-            self._inode.lent_bytes = 0
+            self._inode.zero_copy_bytes = 0
             right(self, size_bytes)
 
     with mock.patch.object(MemoryFile, "is_in_flight", mock.AsyncMock(return_value=False)), around(MemoryFile, "truncate", truncate):

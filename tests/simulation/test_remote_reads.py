@@ -12,7 +12,7 @@ import pytest
 
 from raftlog.broker.archive.archived_logs import ArchivedLogs
 from raftlog.broker.archive.cache import LOADS_MAX
-from raftlog.broker.archive.segment_objects import READING, RemoteFiles
+from raftlog.broker.archive.segment_objects import READING, SegmentObjects
 from raftlog.broker.replication.leader import archive_fetches
 from raftlog.broker.replication.leader.fetch_service import Fetch, FetchService
 from raftlog.broker.replication.partitions.reads import Fetched, FetchLimits, FetchTarget, SessionRequest, SessionResponse
@@ -107,12 +107,12 @@ async def test_a_read_that_meets_a_deletion_is_no_problem(scene: Scene) -> None:
     await scene.delete_records(6)
     await scene.until(lambda: not scene.segments())
     await asyncio.sleep(10)
-    assert (scene.tiering().archive.problems, scene.tiering().archive.fetches.error_count) == ({}, 0)
+    assert (scene.archive_manager().archive.problems, scene.archive_manager().archive.fetches.error_count) == ({}, 0)
 
 
 @on_stage()
 async def test_the_problem_of_a_read_lasts_as_long_as_its_cause_without_a_consumer(scene: Scene) -> None:
-    problems = scene.tiering(1).archive.problems
+    problems = scene.archive_manager(1).archive.problems
     await scene.create()
     await scene.write(6)
     await scene.until_remote()
@@ -197,7 +197,7 @@ async def test_a_slow_consumer_with_local_records_gets_remote_ones_in_a_crowd(sc
             each.cancel()
     for call in consumer.connection.on_close.call_args_list:
         call.args[0]()
-    assert not service(scene)._remote._consumers
+    assert not service(scene)._archive_fetches._consumers
 
 
 @pytest.mark.parametrize(("count", "read_s"), [(6, 0.05), (12, 0.3)])
@@ -284,14 +284,14 @@ async def test_a_consumer_with_a_low_limit_uses_up_a_block_and_then_moves_on(sce
         for number in await consumer.fetch(offsets):
             offsets[number] = offsets.pop(number) + 1  # Java's consumer moves it to the end, too.
     assert set(offsets.values()) == {10}
-    assert scene.tiering().archive.fetches.size_bytes < 1.5 * count * MIB
+    assert scene.archive_manager().archive.fetches.size_bytes < 1.5 * count * MIB
 
 
 @on_stage(archive_cache_bytes=16 * MIB)
 async def test_many_readers_are_served_in_order_and_those_that_have_left_hold_up_nobody(scene: Scene) -> None:
     async def read(number: int) -> None:
         while not (await fetch(scene, {number % 4: 0}, size_bytes=MIB + number))[0].records:
-            assert service(scene)._remote._held_bytes <= 8 * MIB
+            assert service(scene)._archive_fetches._held_bytes <= 8 * MIB
         served.append(number)
 
     await tiered(scene, 4)
@@ -302,7 +302,7 @@ async def test_many_readers_are_served_in_order_and_those_that_have_left_hold_up
         await asyncio.gather(*map(read, range(100)))
     assert all(abs(place - number) < 16 for place, number in enumerate(served))
     await asyncio.sleep(archive_fetches.KEEP_MS / 1000 + 1)
-    assert not service(scene)._remote._reads and not service(scene)._remote._held_bytes
+    assert not service(scene)._archive_fetches._reads and not service(scene)._archive_fetches._held_bytes
 
 
 @pytest.mark.parametrize(("count", "value_bytes"), [(1, 18 * MIB), (4, 5 * MIB)])
@@ -316,17 +316,17 @@ async def test_large_batches_are_read_once_from_a_slow_store(scene: Scene, count
             sizes = {number: len(each.records) for number, each in zip(offsets, await fetch(scene, offsets), strict=True)}
             assert sum(sizes.values()) < 2 * value_bytes
             offsets = {number: 0 for number, size in sizes.items() if not size}
-    assert scene.tiering().archive.fetches.size_bytes < count * (value_bytes + 2 * MIB)
+    assert scene.archive_manager().archive.fetches.size_bytes < count * (value_bytes + 2 * MIB)
 
 
 @on_stage()
 async def test_an_unexpected_error_of_a_read_is_answered_shown_and_logged_once(scene: Scene) -> None:
     await tiered(scene, 1)
-    with mock.patch.object(RemoteFiles, "read", side_effect=MemoryError):
+    with mock.patch.object(SegmentObjects, "read", side_effect=MemoryError):
         for _ in range(3):
             assert (await asyncio.wait_for(fetch(scene, {0: 0}), 5))[0].error_code == ErrorCode.kafka_storage_error
     assert (await fetch(scene, {0: 0}))[0].records
-    assert "MemoryError" in scene.tiering().archive.unexpected.recent()[READING]
+    assert "MemoryError" in scene.archive_manager().archive.unexpected.recent()[READING]
     assert len(scene.cluster.failures) == 1
     scene.cluster.failures.clear()
 
@@ -334,7 +334,7 @@ async def test_an_unexpected_error_of_a_read_is_answered_shown_and_logged_once(s
 @on_stage()
 async def test_a_fetch_is_answered_after_any_other_unexpected_error(scene: Scene) -> None:
     await tiered(scene, 1)
-    with mock.patch.object(FetchService, "_read_remote", side_effect=MemoryError):
+    with mock.patch.object(FetchService, "_read_archived", side_effect=MemoryError):
         assert (await asyncio.wait_for(fetch(scene, {0: 0}), 5))[0].error_code == ErrorCode.unknown_server_error
     assert (await fetch(scene, {0: 0}))[0].records
     assert ["failed in the background" in problem for problem in scene.cluster.failures] == [True]
@@ -347,7 +347,7 @@ async def test_a_huge_object_is_not_read_whole(scene: Scene, suffix: str) -> Non
     await tiered(scene, 1)
     scene.store.objects[scene.keys(suffix)[0]] += bytes(3 * MIB)
     assert await scene.offset(T0) is ErrorCode.kafka_storage_error
-    assert scene.tiering().archive.fetches.size_bytes < 2 * MIB
+    assert scene.archive_manager().archive.fetches.size_bytes < 2 * MIB
     scene.cluster.failures.clear()
 
 
@@ -395,7 +395,7 @@ async def test_searches_in_many_partitions_wait_for_the_store_together(scene: Sc
     topics = [{"name": TOPIC, "partitions": [{"partition_index": number, "timestamp": timestamp}]} for number in range(LOADS_MAX)]
     answer = asyncio.ensure_future(scene.ask_leader(ApiKey.LIST_OFFSETS, {"replica_id": -1, "topics": topics}, version=11))
     await asyncio.sleep(1)
-    assert scene.tiering().archive.fetches.count == LOADS_MAX
+    assert scene.archive_manager().archive.fetches.count == LOADS_MAX
     scene.store.set_fault(None)
     found = [(each.partition_index, each.offset) for topic in (await answer).topics for each in topic.partitions]
     assert found == [(number, 0) for number in range(LOADS_MAX)]

@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable
 import pytest
 
 from raftlog.broker.repair import scrubber
-from raftlog.broker.repair.other_copies import OtherCopies
+from raftlog.broker.repair.other_copies import RepairSources
 from raftlog.broker.repair.scrubber import Selection
 from raftlog.core.log.producers import EndMarker
 from raftlog.errors import RecordsLost, StorageError
@@ -475,13 +475,13 @@ def test_damage_that_is_found_while_a_loss_is_accepted_is_repaired(monkeypatch: 
         right = await cluster.view(1, PLAIN)
         log = cluster.log(1, PLAIN)
 
-        async def meet_damage(copies: OtherCopies, offsets: range) -> bool:
+        async def meet_damage(copies: RepairSources, offsets: range) -> bool:
             monkeypatch.undo()
             harm(cluster, 1, PLAIN, "records of the last batch", segment=0)
             log.suspect(log.log_start_offset, "a reader has met damage")
             return False
 
-        monkeypatch.setattr(OtherCopies, "has_any", meet_damage)
+        monkeypatch.setattr(RepairSources, "has_any", meet_damage)
         await cluster.broker(1).repairs.accept_loss(Selection(PLAIN.topic))
         assert (await cluster.view(1, PLAIN)).records == right.records
 

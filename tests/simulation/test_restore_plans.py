@@ -10,7 +10,7 @@ from uuid import UUID
 import pytest
 
 from raftlog.broker.archive import partition_backup as copying
-from raftlog.core.archive.backups import COPIES
+from raftlog.core.archive.backups import BACKUPS
 from raftlog.core.archive.moments import MOMENTS
 from raftlog.core.archive.progress import PROGRESS
 from raftlog.core.archive.state import DELETED, STATES
@@ -58,7 +58,7 @@ async def test_a_group_does_not_keep_its_offset_for_the_next_topic_of_that_name(
     await scene.write(2)
     await commit(scene, 2)
     await asyncio.sleep(INTERVAL_S)
-    scene.store.set_fault(StoreFault.DOWN, only=lambda method, key: method in WRITES and key.startswith(COPIES + GROUP_METADATA_TOPIC))
+    scene.store.set_fault(StoreFault.DOWN, only=lambda method, key: method in WRITES and key.startswith(BACKUPS + GROUP_METADATA_TOPIC))
     await scene.ask_anyone(ApiKey.DELETE_TOPICS, {"topics": [{"name": TOPIC}], "timeout": 9000})
     await scene.create()
     await scene.write(3)
@@ -83,7 +83,7 @@ async def test_segments_count_until_the_first_copy_has_caught_up(scene: Scene, t
     await scene.until_uploaded()
     await commit(scene, 0)
     await scene.delete_records(1)
-    scene.store.set_fault(StoreFault.DOWN, only=lambda method, key: method in WRITES and key.startswith(COPIES + TOPIC) and bool(newest(scene)))
+    scene.store.set_fault(StoreFault.DOWN, only=lambda method, key: method in WRITES and key.startswith(BACKUPS + TOPIC) and bool(newest(scene)))
     with mock.patch.multiple(copying, SMALL_BYTES=BATCH_BYTES, PIECE_BYTES=BATCH_BYTES):
         await scene.configure(remote_storage_enable="false", remote_log_delete_on_disable="true")
         await asyncio.sleep(2 * INTERVAL_S)
@@ -112,10 +112,10 @@ async def test_a_partition_that_has_archived_nothing_is_complete_until_its_elect
     """An open transaction at its start holds back all records in the same way."""
     await asyncio.sleep(INTERVAL_S)
     scene.store.set_fault(StoreFault.DOWN, only=lambda method, key: method in WRITES and key.startswith(TOPIC))
-    before_ms = scene.tiering(1).archive.clock.wall_ms()
+    before_ms = scene.archive_manager(1).archive.clock.wall_ms()
     await scene.create()
     await scene.write(1)
-    after_ms = scene.tiering().archive.clock.wall_ms()
+    after_ms = scene.archive_manager().archive.clock.wall_ms()
     await asyncio.sleep(INTERVAL_S)
     _, findings = await planned(scene, tmp_path)
     assert findings.partitions[0].end == 0 and before_ms <= findings.complete_ms <= after_ms
@@ -175,7 +175,7 @@ async def test_a_few_large_batches_expire_before_many_small_ones(scene: Scene, t
         topics = [{"name": TOPIC, "partition_data": [{"index": 0, "records": encode_batch([Record(0, T0 - age_ms, None, b"")] * count)}]}]
         await scene.ask_leader(ApiKey.PRODUCE, {"acks": -1, "timeout": 4500, "topic_data": topics})
     await asyncio.sleep(2 * INTERVAL_S)
-    scene.store.set_fault(StoreFault.DOWN, only=lambda method, key: method in WRITES and key.startswith(COPIES))
+    scene.store.set_fault(StoreFault.DOWN, only=lambda method, key: method in WRITES and key.startswith(BACKUPS))
     await scene.delete_records(1)  # The copy still has the record from the future, which holds nothing back any more.
     await asyncio.sleep(INTERVAL_S)
     survey = await surveyed(scene, tmp_path)

@@ -175,7 +175,7 @@ async def test_a_damaged_object_is_one_error_until_it_is_repaired(scene: Scene, 
     await scene.write(1)
     scene.store.objects[key] = content
     assert await scene.read(offset) == scene.written[offset:]
-    assert not scene.tiering().archive.problems
+    assert not scene.archive_manager().archive.problems
 
 
 @pytest.mark.parametrize("fault", [StoreFault.DOWN, StoreFault.HANGS, StoreFault.MISSING, StoreFault.EMPTY], ids=lambda fault: fault.name)
@@ -253,7 +253,7 @@ async def test_a_share_group_reads_the_archive_and_its_dead_letters_wait_for_it(
 
     found = await ask(ApiKey.SHARE_FETCH, 0, [], max_wait=3000, min_bytes=1, max_bytes=1 << 20, max_records=10, batch_size=10)
     assert [(record.offset, record.value) for record in decode_records(found.records)] == scene.written
-    cache = scene.tiering().files.cache
+    cache = scene.archive_manager().files.cache
     for key in list(cache._entries):
         cache.forget(key)
     scene.store.set_fault(fault)
@@ -290,9 +290,9 @@ async def test_a_transaction_that_compaction_has_removed_is_not_open_in_the_arch
     ] == [15]
     await scene.configure(remote_storage_enable="true", cleanup_policy="delete")
     await scene.until_remote()
-    tiering = scene.tiering()
-    (remote,) = tiering.archive.topic.catalog.partitions.values()
-    assert {await tiering.files.oldest_open(Source.of(remote.name, segment)) for segment in remote.finished} <= {None, 14}
+    archive_manager = scene.archive_manager()
+    (remote,) = archive_manager.archive.topic.catalog.partitions.values()
+    assert {await archive_manager.files.oldest_open(Source.of(remote.name, segment)) for segment in remote.finished} <= {None, 14}
 
 
 @pytest.mark.parametrize("is_missing", [True, False])
@@ -517,7 +517,7 @@ async def test_a_former_leader_forgets_that_its_uploads_have_failed(scene: Scene
     await scene.create(2, 3)
     scene.store.set_fault(StoreFault.DOWN, only=lambda _, key: key.startswith(TOPIC))
     await scene.write(4)
-    problems = scene.tiering(2).archive.problems
+    problems = scene.archive_manager(2).archive.problems
     await scene.until(lambda: UPLOADING in problems)
     for _ in range(20):
         await asyncio.sleep(QUIET_S / 20)

@@ -163,9 +163,9 @@ async def test_aborted_records_are_hidden_wherever_their_marker_is(scene: Scene,
     assert await producer.transact(work) == "fail"
     await scene.until(lambda: scene.log().log_start_offset >= (9 if is_marker_local else 12))
     assert await scene.read(size_bytes=1) == scene.written
-    count = scene.tiering().archive.fetches.count
+    count = scene.archive_manager().archive.fetches.count
     assert await scene.read() == scene.written
-    assert scene.tiering().archive.fetches.count == count
+    assert scene.archive_manager().archive.fetches.count == count
 
 
 @on_stage()
@@ -228,7 +228,7 @@ async def test_a_broker_without_a_snapshot_begins_with_a_valid_one_from_the_arch
         await scene.create(1)
         await scene.write(12)
         await scene.until_remote()
-        catalog = await scene.tiering(1).archive.topic.sync()
+        catalog = await scene.archive_manager(1).archive.topic.sync()
         await scene.until(lambda: scene.store.objects.get(SNAPSHOT_KEY) == at_once(catalog.to_snapshot()))
     await scene.write(3)
     await scene.until_remote()
@@ -254,12 +254,12 @@ async def test_a_broker_without_a_snapshot_begins_with_a_valid_one_from_the_arch
         return await (asyncio.Future() if snapshot == "hanging" and key == SNAPSHOT_KEY else right(self, key, **where))
 
     with (
-        around(type(scene.tiering(1).archive.store), "get", get),
+        around(type(scene.archive_manager(1).archive.store), "get", get),
         mock.patch.object(snapshots, "_is_many", lambda count, own: count > 0 and not own.positions),
         mock.patch.object(Catalog, "replay", autospec=True, side_effect=Catalog.replay) as replay,
     ):
         await scene.start(2)
-        found = await scene.tiering(2).archive.topic.sync()
+        found = await scene.archive_manager(2).archive.topic.sync()
     assert at_once(found.to_snapshot()) == at_once(catalog.to_snapshot())
     assert replay.call_count == catalog.record_count - position.offset * (snapshot == "valid") > 0
 

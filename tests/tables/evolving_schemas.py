@@ -36,8 +36,8 @@ class Dialect:
     SUCCESSORS: ClassVar[dict[str, tuple[str, ...]]]  # The kinds that each kind may become.
     CHANGES: ClassVar[tuple[str, ...]] = ("add", "remove", "retype", "retype", "retype", "rename", "optional", "reorder")
 
-    def __init__(self, chance: Random) -> None:
-        self.chance, self._numbers = chance, count(1)
+    def __init__(self, rng: Random) -> None:
+        self.rng, self._numbers = rng, count(1)
 
     def first(self) -> Fields:
         inner = (self._field(), self._field())
@@ -45,10 +45,10 @@ class Dialect:
 
     def _field(self) -> Field:
         number = next(self._numbers)
-        return Field(number, f"f{number}", self.chance.choice(list(self.SUCCESSORS)), is_list=self.chance.random() < 0.2)
+        return Field(number, f"f{number}", self.rng.choice(list(self.SUCCESSORS)), is_list=self.rng.random() < 0.2)
 
     def changed(self, fields: Fields) -> Fields:
-        chosen, change = self.chance.choice(fields), self.chance.choice(self.CHANGES)
+        chosen, change = self.rng.choice(fields), self.rng.choice(self.CHANGES)
         if chosen.kind == "record" and change in ("retype", "add", "remove"):
             successor = replace(chosen, fields=self.changed(chosen.fields))
         elif change == "add":
@@ -59,7 +59,7 @@ class Dialect:
             return fields[::-1]
         else:
             successor = {
-                "retype": replace(chosen, kind=self.chance.choice(self.SUCCESSORS.get(chosen.kind) or [chosen.kind])),
+                "retype": replace(chosen, kind=self.rng.choice(self.SUCCESSORS.get(chosen.kind) or [chosen.kind])),
                 "rename": replace(chosen, name=f"{chosen.name}x", alias=chosen.alias or chosen.name),
                 "optional": replace(chosen, is_optional=True),
                 "repeat": replace(chosen, is_list=True, is_optional=False),
@@ -72,7 +72,7 @@ class Dialect:
         def one(field: Field) -> Any:
             if field.kind == "record":
                 return self.value(field.fields)
-            number = self.chance.randrange(2 if field.kind == "bool" else 3)
+            number = self.rng.randrange(2 if field.kind == "bool" else 3)
             return Decimal(number) + {"float": Decimal("0.5"), "double": Decimal("0.25"), "decimal4": Decimal("0.0001")}.get(field.kind, 0)
 
         return {field.number: [one(field), one(field)] if field.is_list else one(field) for field in fields}

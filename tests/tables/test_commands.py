@@ -50,9 +50,9 @@ def rows_of(query: str, *options: str) -> list[Any]:
 @pytest.fixture(scope="module")
 def events(cluster: Cluster, admin: Admin) -> pa.Table:
     """The topic `events` has three partitions. Its times grow, except for some that are far too early or a little too late."""
-    chance = Random(0)
+    rng = Random(0)
     cluster.create_topic("events", partitions=3, config={"retention.ms": -1})
-    times_ms = [NOON_MS + n + chance.choice((0, 0, 0, -500, 20)) for n in range(COUNT)]
+    times_ms = [NOON_MS + n + rng.choice((0, 0, 0, -500, 20)) for n in range(COUNT)]
     admin.produce("events", [Record(json.dumps({"n": n}), key=str(n % 7), partition=n % 3, timestamp_ms=ms) for n, ms in enumerate(times_ms)])
     return raftlog.read("events", timeout_s=30).read_all()
 
@@ -75,27 +75,27 @@ def time_of(ms: float) -> str:
     return f"timestamptz '2026-01-31 12:00:00Z' + interval {int(ms * 1000)} microsecond"
 
 
-def condition_of(chance: Random, depth: int = 0) -> str:
-    if depth < 2 and chance.random() < 0.7:
-        both = chance.choice((" and ", " and ", " or ")).join(condition_of(chance, depth + 1) for _ in range(2))
-        return f"{chance.choice(('', '', '', 'not'))} ({both})"
-    column, value = chance.choice(
+def condition_of(rng: Random, depth: int = 0) -> str:
+    if depth < 2 and rng.random() < 0.7:
+        both = rng.choice((" and ", " and ", " or ")).join(condition_of(rng, depth + 1) for _ in range(2))
+        return f"{rng.choice(('', '', '', 'not'))} ({both})"
+    column, value = rng.choice(
         [
-            ("_timestamp", lambda: time_of(chance.randrange(2 * COUNT) / 2)),
-            ("_offset", lambda: chance.randrange(-5, COUNT // 3 + 5)),
-            ("_partition", lambda: chance.randrange(4)),
-            ("n", lambda: chance.randrange(COUNT)),
+            ("_timestamp", lambda: time_of(rng.randrange(2 * COUNT) / 2)),
+            ("_offset", lambda: rng.randrange(-5, COUNT // 3 + 5)),
+            ("_partition", lambda: rng.randrange(4)),
+            ("n", lambda: rng.randrange(COUNT)),
         ]
     )
     tests = [f"{sign} {value()}" for sign in ("<", "<=", "=", ">=", ">", "<>")]
-    return f"{column} {chance.choice([*tests, f'in ({value()}, {value()})', f'between {value()} and {value()}', 'is not null'])}"
+    return f"{column} {rng.choice([*tests, f'in ({value()}, {value()})', f'between {value()} and {value()}', 'is not null'])}"
 
 
 @pytest.mark.parametrize("seed", seeds(50, short=1, long=3))
 def test_a_shortened_scan_never_changes_a_result(seed: int, events: pa.Table) -> None:
-    chance, database = Random(seed), duckdb.connect()
+    rng, database = Random(seed), duckdb.connect()
     database.from_arrow(events).create("events")
-    parts = [f"select {index} i, count(*) c, sum(n) s from events where {condition_of(chance)}" for index in range(40)]
+    parts = [f"select {index} i, count(*) c, sum(n) s from events where {condition_of(rng)}" for index in range(40)]
     query = f"{' union all '.join(parts)} order by i"
     assert [tuple(row.values()) for row in rows_of(query)] == database.sql(query).fetchall()
 

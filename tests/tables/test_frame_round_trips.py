@@ -43,11 +43,11 @@ def assert_same(found: pa.Table, frame: pa.Table) -> None:
 
 @pytest.mark.parametrize("seed", seeds(40, short=2, long=8))
 def test_a_derived_schema_keeps_all_types_of_arrow(seed: int, topic_with: TopicWith) -> None:
-    chance, topic = Random(seed), topic_with()
-    kinds = [*SIMPLE_TYPES, *(random_type(chance) for _ in range(40))]
-    chance.shuffle(kinds)
+    rng, topic = Random(seed), topic_with()
+    kinds = [*SIMPLE_TYPES, *(random_type(rng) for _ in range(40))]
+    rng.shuffle(kinds)
     names = [*NAMES, *(f"c{number}" for number in range(len(kinds) - len(NAMES)))]
-    frame = pa.table({name: random_array(chance, kind, 14) for name, kind in zip(names, kinds, strict=True)})[2:]
+    frame = pa.table({name: random_array(rng, kind, 14) for name, kind in zip(names, kinds, strict=True)})[2:]
     write(topic, frame, schema="derive")
     first = read(topic)
     assert_same(fields_of(first), frame)
@@ -171,9 +171,9 @@ def test_the_released_form_of_a_derived_schema_is_read(topic_with: TopicWith, ad
 
 @pytest.mark.parametrize("seed", seeds(20, short=1, long=4))
 def test_without_a_schema_numbers_stay_numbers(seed: int, topic_with: TopicWith) -> None:
-    chance = Random(seed)
+    rng = Random(seed)
     kinds = [kind for kind in SIMPLE_TYPES if pa.types.is_integer(kind) or kind in (pa.float64(), pa.decimal32(5, 2), pa.decimal64(18, 0))]
-    frame = pa.table({str(kind): random_array(chance, kind, 30) for kind in kinds})
+    frame = pa.table({str(kind): random_array(rng, kind, 30) for kind in kinds})
     write(topic := topic_with(), frame)
     found = read(topic)
     for name in frame.schema.names:

@@ -140,15 +140,15 @@ def nanoseconds_of(shown: Any, kind: pa.DataType) -> int:
     return int(np.datetime64(whole, "s").astype("int64")) * 10**9 + int(fraction.ljust(9, "0"))
 
 
-def damaged(chance: Random, data: bytes) -> bytes | None:
-    place = chance.randrange(len(data) + 1)
-    return chance.choice((None, data[:place] + chance.randbytes(chance.randrange(3)) + data[place + chance.randrange(3) :]))
+def damaged(rng: Random, data: bytes) -> bytes | None:
+    place = rng.randrange(len(data) + 1)
+    return rng.choice((None, data[:place] + rng.randbytes(rng.randrange(3)) + data[place + rng.randrange(3) :]))
 
 
-def check(chance: Random, valid: list[bytes], dialect: str, texts: Sequence[str]) -> None:
+def check(rng: Random, valid: list[bytes], dialect: str, texts: Sequence[str]) -> None:
     """The sample has the valid records. Damaged ones follow, mixed with valid ones."""
     registry = Registry(dialect, texts) if texts else None
-    values = [*valid, *(damaged(chance, each) if chance.random() < 0.6 else each for each in valid)]
+    values = [*valid, *(damaged(rng, each) if rng.random() < 0.6 else each for each in valid)]
     table, problems, _ = table_of(values, registry, len(valid))
     excuses = EXCUSES if texts else PLAIN_EXCUSES
     assert [problem for row, problem in problems.items() if row < len(valid) and not excuses.search(problem)] == [], texts
@@ -167,7 +167,7 @@ def check(chance: Random, valid: list[bytes], dialect: str, texts: Sequence[str]
         else:
             readings = ({},) if shown is None else ({"value": shown}, shown)
             assert any(is_same(rows[row], each, dialect) for each in readings if isinstance(each, dict)), (texts, data, shown, rows[row].type)
-    if chance.random() < 0.2:
+    if rng.random() < 0.2:
         pq.write_table(table, file := BytesIO())
         assert pq.read_table(file).num_rows == len(polars.from_arrow(table)) == len(values)
         assert duckdb.connect().from_arrow(table).columns == table.column_names
@@ -189,7 +189,7 @@ class UsualAvroSchema(AvroSchema):
 
     def _union(self, depth: int) -> list[Any]:
         branch = self._type(depth + 1)
-        return branch if isinstance(branch, list) else ["null"] if branch == "null" else self._chance.choice((["null", branch], [branch, "null"]))
+        return branch if isinstance(branch, list) else ["null"] if branch == "null" else self._rng.choice((["null", branch], [branch, "null"]))
 
 
 def avro_of(schema: AvroSchema) -> bytes:
@@ -199,11 +199,11 @@ def avro_of(schema: AvroSchema) -> bytes:
 
 @pytest.mark.parametrize("seed", seeds(100, short=2, long=8))
 def test_avro(seed: int) -> None:
-    chance = Random(seed)
+    rng = Random(seed)
     for _ in range(25):
-        versions = [chance.choice((AvroSchema, UsualAvroSchema, UsualAvroSchema))(chance) for _ in range(chance.choice((1, 1, 2, 3)))]
-        values = [framed(number, avro_of(versions[number])) for number in chance.choices(range(len(versions)), k=15)]
-        check(chance, values, "AVRO", [version.text for version in versions])
+        versions = [rng.choice((AvroSchema, UsualAvroSchema, UsualAvroSchema))(rng) for _ in range(rng.choice((1, 1, 2, 3)))]
+        values = [framed(number, avro_of(versions[number])) for number in rng.choices(range(len(versions)), k=15)]
+        check(rng, values, "AVRO", [version.text for version in versions])
 
 
 def test_the_fast_path_reads_usual_avro_without_the_codec(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -224,24 +224,24 @@ def test_the_fast_path_reads_usual_avro_without_the_codec(monkeypatch: pytest.Mo
 @pytest.mark.parametrize("seed", seeds(60, short=1, long=4))
 def test_protobuf(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Origin, "_later", lambda *_: [])  # These versions are unrelated. test_evolution.py has renamed fields.
-    chance = Random(seed)
+    rng = Random(seed)
     for _ in range(4):
-        texts, values = [protobuf_schema(chance) for _ in range(chance.choice((1, 1, 2)))], []
+        texts, values = [protobuf_schema(rng) for _ in range(rng.choice((1, 1, 2)))], []
         for number, text in enumerate(texts):
             pool = Protobuf(text, {}).pool()
-            for index in chance.sample(range(3), chance.choice((1, 1, 2))):
+            for index in rng.sample(range(3), rng.choice((1, 1, 2))):
                 kind = GetMessageClass(pool.FindMessageTypeByName(f"shop.M{index}"))
-                values += [framed(number, bytes((2, 2 * index)) + fill(chance, kind()).SerializeToString()) for _ in range(10)]
-        check(chance, values, "PROTOBUF", texts)
+                values += [framed(number, bytes((2, 2 * index)) + fill(rng, kind()).SerializeToString()) for _ in range(10)]
+        check(rng, values, "PROTOBUF", texts)
 
 
 @pytest.mark.parametrize("seed", seeds(60, short=2, long=8))
 def test_json_schema(seed: int) -> None:
-    chance = Random(seed)
+    rng = Random(seed)
     for _ in range(25):
-        versions = [json_schema(chance) for _ in range(chance.choice((1, 1, 2)))]
-        values = [framed(n, json.dumps(json_value(chance, versions[n])).encode()) for n in chance.choices(range(len(versions)), k=15)]
-        check(chance, values, "JSON", [json.dumps(version) for version in versions])
+        versions = [json_schema(rng) for _ in range(rng.choice((1, 1, 2)))]
+        values = [framed(n, json.dumps(json_value(rng, versions[n])).encode()) for n in rng.choices(range(len(versions)), k=15)]
+        check(rng, values, "JSON", [json.dumps(version) for version in versions])
 
 
 NUMBERS = ("0", "-7", "1.5", "2.0", "1e2", "9007199254740993", "9223372036854775808", "0.12345678901234567890123", "1e400", "1e-400", "19.99")
@@ -250,18 +250,18 @@ NUMBERS = ("0", "-7", "1.5", "2.0", "1e2", "9007199254740993", "9223372036854775
 @pytest.mark.parametrize("seed", seeds(60, short=2, long=8))
 def test_plain_json(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(json_values, "STEP_ROWS", 7)
-    chance = Random(seed)
+    rng = Random(seed)
     for _ in range(25):
-        schemas = {name: json_schema(chance, 1) for name in chance.sample(NAMES, 3)}
-        numbers = chance.sample(NUMBERS, 3)
+        schemas = {name: json_schema(rng, 1) for name in rng.sample(NAMES, 3)}
+        numbers = rng.sample(NUMBERS, 3)
 
         def text_of(numbers: Sequence[str], names: Sequence[str], schemas: Any = schemas) -> bytes:
-            fields = {name: json_value(chance, schemas.get(name) or json_schema(chance)) for name in names if chance.random() < 0.9}
-            return f'{{"number": {chance.choice(numbers)}, {json.dumps({"text": chance.choice(TEXTS), **fields})[1:]}'.encode()
+            fields = {name: json_value(rng, schemas.get(name) or json_schema(rng)) for name in names if rng.random() < 0.9}
+            return f'{{"number": {rng.choice(numbers)}, {json.dumps({"text": rng.choice(TEXTS), **fields})[1:]}'.encode()
 
         sample = [text_of(numbers, list(schemas)) for _ in range(15)]
-        check(chance, sample, "JSON", [])
-        later = [text_of(NUMBERS, NAMES[: chance.randrange(3)]) for _ in range(15)]
+        check(rng, sample, "JSON", [])
+        later = [text_of(NUMBERS, NAMES[: rng.randrange(3)]) for _ in range(15)]
         table, problems, _ = table_of(sample + later, None, len(sample))
         for row, cell in enumerate(table.drop_columns("row").to_struct_array()):
             assert is_same(cell, loads((sample + later)[row]), "JSON") == (row not in problems), (sample + later)[row]
@@ -294,25 +294,25 @@ def test_nested_avro_lists_share_one_budget_of_passes(lengths: tuple[int, ...], 
     assert len(passes) <= avro_columns.PASSES_MAX and any(passes) == is_fast
 
 
-def batch_of(chance: Random, base_offset: int) -> bytes:
+def batch_of(rng: Random, base_offset: int) -> bytes:
     """Return a batch with gaps between its offsets. Some are damaged, and have the right checksum."""
 
     def part(data: bytes | None) -> bytes:
         return b"\1" if data is None else varint(zigzag(len(data))) + data
 
     def some_bytes() -> bytes | None:
-        return chance.choice((None, b"", chance.randbytes(chance.choice((3, 60, 200, 9000)))))
+        return rng.choice((None, b"", rng.randbytes(rng.choice((3, 60, 200, 9000)))))
 
     records = []
-    for delta in (deltas := sorted(chance.sample(range(200), chance.randint(1, 5)))):
-        headers = [part(chance.choice(TEXTS).encode()) + part(some_bytes()) for _ in range(chance.choice((0, 0, 2)))]
-        numbers = b"".join(varint(zigzag(number)) for number in (chance.randint(-(10**12), 10**12), delta))
+    for delta in (deltas := sorted(rng.sample(range(200), rng.randint(1, 5)))):
+        headers = [part(rng.choice(TEXTS).encode()) + part(some_bytes()) for _ in range(rng.choice((0, 0, 2)))]
+        numbers = b"".join(varint(zigzag(number)) for number in (rng.randint(-(10**12), 10**12), delta))
         records.append(part(b"\0" + numbers + part(some_bytes()) + part(some_bytes()) + varint(zigzag(len(headers))) + b"".join(headers)))
     content = b"".join(records)
-    if chance.random() < 0.1:
-        place = chance.randrange(min(len(content), 20))
-        content = content[:place] + chance.randbytes(1) + content[place + 1 :]
-    rest = struct.pack(">hiqqqhii", chance.choice((0, 8)), deltas[-1], 10**12, 2 * 10**12, -1, -1, -1, len(deltas)) + content
+    if rng.random() < 0.1:
+        place = rng.randrange(min(len(content), 20))
+        content = content[:place] + rng.randbytes(1) + content[place + 1 :]
+    rest = struct.pack(">hiqqqhii", rng.choice((0, 8)), deltas[-1], 10**12, 2 * 10**12, -1, -1, -1, len(deltas)) + content
     return struct.pack(">qiibI", base_offset, len(rest) + 9, 0, 2, google_crc32c.value(rest)) + rest
 
 
@@ -325,9 +325,9 @@ def test_the_table_of_steps_has_the_size_of_each_short_record() -> None:
 
 @pytest.mark.parametrize("seed", seeds(60, short=2, long=8))
 def test_batches_are_unpacked_as_record_by_record(seed: int) -> None:
-    chance, key = Random(seed), TopicPartition("t", 3)
+    rng, key = Random(seed), TopicPartition("t", 3)
     for _ in range(100):
-        data, start, end = b"".join(batch_of(chance, 200 * index) for index in range(3)), chance.randrange(300), chance.randrange(300, 700)
+        data, start, end = b"".join(batch_of(rng, 200 * index) for index in range(3)), rng.randrange(300), rng.randrange(300, 700)
         parts = list(Batches(key, data, start).packed(end))
         try:
             wanted = [

@@ -138,7 +138,7 @@ def test_the_index_in_a_feather_file_is_a_field(topic_with: TopicWith, admin: Ad
 
 
 def test_a_damaged_file_gets_one_error(tmp_path: Path) -> None:
-    chance, path = Random(0), tmp_path / "a"
+    rng, path = Random(0), tmp_path / "a"
     pandas.DataFrame({"text": ["a", "bc"]}).to_feather(path, compression="uncompressed")
     for kind, whole in ((ARROW, path.read_bytes()), (AVRO, avro_bytes()), (AVRO, avro_bytes("deflate")), (AVRO, avro_bytes("snappy"))):
         path.write_bytes(whole[:-3])
@@ -146,7 +146,7 @@ def test_a_damaged_file_gets_one_error(tmp_path: Path) -> None:
             table_in(path, kind)
         for _ in range(60):
             damaged = bytearray(whole)
-            damaged[chance.randrange(8, len(whole))] = chance.choice((0, 0x7F, 0xFF))
+            damaged[rng.randrange(8, len(whole))] = rng.choice((0, 0x7F, 0xFF))
             path.write_bytes(damaged)
             try:
                 table_in(path, kind).validate(full=True)

@@ -62,8 +62,8 @@ def test_each_way_to_send_has_both_partitioners(levels: str, topic_with: TopicWi
 
 
 def test_our_hash_is_that_of_java() -> None:
-    chance = Random(0)
-    for key in (chance.randbytes(size) for size in range(40)):
+    rng = Random(0)
+    for key in (rng.randbytes(size) for size in range(40)):
         assert java_partition(key, 1009) == (murmur2(key) & 0x7FFFFFFF) % 1009
 
 
@@ -158,23 +158,23 @@ def schema_text(suffix: str, kinds: dict[str, str]) -> str:
 @pytest.mark.parametrize("suffix", [".avsc", ".json", ".proto"])
 @pytest.mark.parametrize("seed", seeds(20, short=1, long=4))
 def test_the_rows_of_all_versions_keep_their_meaning(seed: int, suffix: str, topic_with: TopicWith, admin: Admin, tmp_path: Path) -> None:
-    chance, topic, schema = Random(seed), topic_with(partitions=3), tmp_path / f"row{suffix}"
+    rng, topic, schema = Random(seed), topic_with(partitions=3), tmp_path / f"row{suffix}"
     kinds = {"f0": "long", "f1": "string"}
 
     def fields() -> dict[str, Any]:
-        return {name: chance.choice(VALUES[kind]) for name, kind in kinds.items() if chance.random() < 0.7}
+        return {name: rng.choice(VALUES[kind]) for name, kind in kinds.items() if rng.random() < 0.7}
 
     for version in range(4):
         schema.write_text(schema_text(suffix, kinds))
-        values = [json.dumps(fields() | {"parts": [fields() for _ in range(chance.randrange(3))]}) for _ in range(6)]
-        records = [Record(value, key=chance.choice([None, *KEYS]), partition=chance.randrange(3), headers={"v": str(version)}) for value in values]
+        values = [json.dumps(fields() | {"parts": [fields() for _ in range(rng.randrange(3))]}) for _ in range(6)]
+        records = [Record(value, key=rng.choice([None, *KEYS]), partition=rng.randrange(3), headers={"v": str(version)}) for value in values]
         admin.produce(topic, [*records, Record(None, key="c0", partition=1)], registry="local", schema=schema)
-        kinds[f"f{version + 2}"] = chance.choice(list(VALUES))
-        if suffix != ".json" and chance.random() < 0.6:  # A closed object can't lose a property.
-            del kinds[chance.choice(list(kinds))]
+        kinds[f"f{version + 2}"] = rng.choice(list(VALUES))
+        if suffix != ".json" and rng.random() < 0.6:  # A closed object can't lose a property.
+            del kinds[rng.choice(list(kinds))]
     rows = read(topic)
     originals = list(admin.consume(topic, registry="local"))
-    write(topic, chance.choice([pa.table, polars.DataFrame])(rows))
+    write(topic, rng.choice([pa.table, polars.DataFrame])(rows))
     both = list(admin.consume(topic, registry="local"))
     for partition in range(3):
         before, after = ([record for record in each if record.partition == partition] for each in (originals, both))

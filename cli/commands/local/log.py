@@ -21,7 +21,7 @@ from ...terminal.output import confirm, print_error, print_json, print_text, pri
 
 if TYPE_CHECKING:
     from raftlog.datadir.dump import Decoder
-    from raftlog.datadir.set_aside_records import Counts, StoredAside
+    from raftlog.datadir.set_aside_records import Counts, StoredSetAside
     from raftlog.datadir.set_aside_replay import Restored
     from raftlog.ids import TopicPartition
 
@@ -155,7 +155,7 @@ def discard(session: CommandSession, directories: AsideArguments, yes: YesOption
     """Delete records that a replica has set aside. This can't be undone. The broker may be running."""
     from raftlog.datadir.set_aside_records import discard_records
 
-    def show(stored: StoredAside) -> None:
+    def show(stored: StoredSetAside) -> None:
         if session.as_json:
             print_json({"directory": stored.path, "topic": stored.about.topic, "partition": stored.about.partition})
         else:

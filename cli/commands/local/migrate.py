@@ -14,7 +14,7 @@ from ...exits import EXIT_FAILED
 from ...terminal.output import print_error, print_json, print_text
 
 if TYPE_CHECKING:
-    from raftlog.local.nodes.kafka_migration import Handover
+    from raftlog.local.nodes.kafka_migration import KafkaMigration
 
 app = typer.Typer(help="Let Apache Kafka continue with the directories of raftlog, or raftlog with those of Kafka.", no_args_is_help=True)
 
@@ -47,7 +47,7 @@ def from_kafka(session: CommandSession, directory: DirectoryArgument, config: Co
     return _report(session, prepare_for_raftlog(directory, config=config))
 
 
-def _report(session: CommandSession, handover: Handover) -> int:
+def _report(session: CommandSession, handover: KafkaMigration) -> int:
     examined, written, start = handover.examined, handover.written, handover.start_command
     if session.as_json:
         found = {"obstacles": examined.obstacles, "notes": examined.notes, "settings": written and str(written), "start": start}

@@ -14,13 +14,13 @@ from raftlog.broker.archive.pace import Pace
 from raftlog.broker.archive.unexpected import UnexpectedErrors
 from raftlog.config.node import Settings
 from raftlog.core.archive.objects import INDEXES, LOG, MANIFEST, encode_objects
-from raftlog.core.archive.segments import RemoteName
+from raftlog.core.archive.segments import ArchiveName
 from raftlog.core.archive.status import Traffic
 from raftlog.core.replication.follower import backoff_ms
 from raftlog.core.replication.throttle import Throttle
 from raftlog.environment import Buffer, Environment, ObjectStore
 from raftlog.errors import CorruptMessage, StoreError, StoreFull
-from raftlog.storage.reads.upload_ranges import Extract
+from raftlog.storage.reads.upload_ranges import UploadRange
 
 PARTITIONS_PER_SLICE: Final = 50
 RETRY_MS_MAX: Final = 30_000  # After failed work. At most a tenth of `archive.interval.ms` is used.
@@ -53,7 +53,7 @@ class Archive:
         self.unexpected = unexpected
         self.copies, self.fetches, self.deletes = Traffic(), Traffic(), Traffic()
         self.problems: dict[str, str] = {}
-        self.is_leaving = False  # This broker's stop has begun. Others may stop, too, so failures are no errors.
+        self.is_shutting_down = False  # This broker's stop has begun. Others may stop, too, so failures are no errors.
         self.is_stopping = False  # Records do not wait for the interval any more.
         self.ordered_ms = 0  # The wall time of the last `raftlog cluster archive`.
         self.looked_generation = 0  # The claim's `generation_min` before the last look at all tiered replicas.
@@ -109,7 +109,7 @@ class Archive:
         if work not in self.problems:
             if len(self.problems) == PROBLEMS_MAX:
                 return
-            logger.log(logging.INFO if self.is_leaving else logging.ERROR, "%s failed, and is tried again: %s", work, error)
+            logger.log(logging.INFO if self.is_shutting_down else logging.ERROR, "%s failed, and is tried again: %s", work, error)
         self.problems[work] = str(error)
         (self._refused.add if isinstance(error, Refused) else self._refused.discard)(work)
         if isinstance(error, StoreFull):
@@ -121,7 +121,7 @@ class Archive:
         if self.problems.pop(work, None) is not None:
             logger.info("%s works again", work)
 
-    async def put_segment(self, key: str, name: RemoteName, found: Extract, content: AsyncIterable[Buffer]) -> None:
+    async def put_segment(self, key: str, name: ArchiveName, found: UploadRange, content: AsyncIterable[Buffer]) -> None:
         """Write the objects of a segment, and make sure that the store has them. Raises StoreError, and what `content` raises.
 
         The claim is confirmed between each write and its check: otherwise both could have gone to a drive that was not mounted.

@@ -13,7 +13,7 @@ from typing import Final
 
 from raftlog.background import BackgroundTasks
 from raftlog.broker.archive.archive import Archive
-from raftlog.broker.archive.claim import Refused, keeper_of
+from raftlog.broker.archive.claim import Refused, archive_coordinator_of
 from raftlog.broker.archive.deleted_topics import DeletedTopics
 from raftlog.broker.archive.removals import Removals
 from raftlog.broker.archive.renewals import QUIET_FAILURES, Renewals
@@ -40,7 +40,7 @@ REST_FACTOR: Final = 10  # The pause after a state is so many times as long as i
 logger = logging.getLogger("raftlog.broker.tiering.keeper")  # Operators set its level by this name.
 
 
-class Keeper:
+class ArchiveCoordinator:
     """Each broker has one, which works only while `is_active`."""
 
     def __init__(self, archive: Archive, removals: Removals, metadata: MetadataFollower, controller: ControllerRequests) -> None:
@@ -60,7 +60,7 @@ class Keeper:
 
     @property
     def is_active(self) -> bool:
-        return self._archive.claim.is_keeper and not self._archive.settings.archive_read_only
+        return self._archive.claim.is_coordinator and not self._archive.settings.archive_read_only
 
     @property
     def state_written_ms(self) -> int | None:
@@ -102,7 +102,7 @@ class Keeper:
 
     def leave(self) -> None:
         """Note that a clean stop begins. The next keeper may be stopping, too, so this one answers for all changes until it has closed."""
-        self._is_answerable |= keeper_of(self._seen) == self._archive.settings.node_id
+        self._is_answerable |= archive_coordinator_of(self._seen) == self._archive.settings.node_id
 
     async def finish(self) -> None:
         """After `leave`, try to write the changes that can't wait."""
@@ -154,9 +154,9 @@ class Keeper:
         is_urgent = _is_urgent(before, image, delta)
         if is_urgent:
             self._urgent_offset = image.offset
-        if keeper_of(image) in (self._archive.settings.node_id, NO_NODE):
+        if archive_coordinator_of(image) in (self._archive.settings.node_id, NO_NODE):
             self._is_answerable |= is_urgent
-        elif not self._archive.is_leaving:
+        elif not self._archive.is_shutting_down:
             self._is_answerable = False
         if is_urgent or delta.changed_topics or delta.changed_brokers:
             self._changed_offset = image.offset

@@ -8,11 +8,11 @@ from collections.abc import Awaitable, Callable, Generator
 from typing import Final, NamedTuple
 
 from raftlog.broker.archive.archive import Archive
-from raftlog.broker.archive.replica_state import Tier, remote_name
-from raftlog.broker.archive.segment_objects import READING, RemoteFiles, Source
-from raftlog.broker.replication.partitions.archive_interface import READ_BYTES_MAX, RemoteEnd, RemoteRecords
+from raftlog.broker.archive.replica_state import TieredReplicaState, archive_name
+from raftlog.broker.archive.segment_objects import READING, SegmentObjects, Source
+from raftlog.broker.replication.partitions.archive_interface import READ_BYTES_MAX, ArchivedLogEnd, ArchivedRecords
 from raftlog.broker.replication.partitions.partition import Partition
-from raftlog.core.archive.backups import Head, copy_key
+from raftlog.core.archive.backups import Head, backup_key
 from raftlog.core.archive.objects import BLOCK_BYTES, INDEXES, LOG, MANIFEST, Manifest
 from raftlog.core.archive.retention import PARTS_PER_SLICE, start_after_deletions
 from raftlog.core.archive.segments import Part
@@ -23,7 +23,7 @@ from raftlog.ids import REMOTE_METADATA_TOPIC, LeaderEpoch, Offset, ProducerId
 from raftlog.protocol.batches import HEADER_BYTES, BatchHeader, iterate_batches, iterate_headers, parse_header, size_at, verify
 from raftlog.protocol.control_records import encode_skip
 from raftlog.slices import in_slices
-from raftlog.storage.archive.archived_backups import list_copy, read_head
+from raftlog.storage.archive.archived_backups import list_backup, read_head
 from raftlog.storage.reads import timestamps
 from raftlog.storage.reads.consumer_reads import reaches, without_empty_batches
 from raftlog.storage.reads.timestamps import TimestampOffset
@@ -54,12 +54,12 @@ class _Batches(NamedTuple):
 
 
 class ArchivedLogs:
-    """See `RemoteLogs`."""
+    """See `ArchiveInterface`."""
 
-    def __init__(self, archive: Archive, files: RemoteFiles, tier_of: Callable[[Partition], Tier]) -> None:
+    def __init__(self, archive: Archive, files: SegmentObjects, tiered_state_of: Callable[[Partition], TieredReplicaState]) -> None:
         self._archive = archive
         self._files = files
-        self._tier_of = tier_of
+        self._tiered_state_of = tiered_state_of
         self._cursors: OrderedDict[tuple[str, Offset], _Cursor] = OrderedDict()  # The one that was used last comes last.
         self._largest_ms: OrderedDict[tuple[bytes, Offset, Offset], int] = OrderedDict()  # By segment id and range.
 
@@ -75,13 +75,13 @@ class ArchivedLogs:
 
     def _known_part(self, partition: Partition, offset: Offset) -> Part | None:
         log = partition.log
-        return self._archive.topic.catalog.of(remote_name(partition)).part_at(offset, log.epochs, end_offset=log.log_end_offset)
+        return self._archive.topic.catalog.of(archive_name(partition)).part_at(offset, log.epochs, end_offset=log.log_end_offset)
 
     async def _part(self, partition: Partition, offset: Offset) -> Part:
         """Return the segment with an offset that is not local. Raises OffsetOutOfRange if it was deleted."""
         if (part := self._known_part(partition, offset)) is not None:
             return part
-        remote, log = (await self._archive.topic.sync()).of(remote_name(partition)), partition.log
+        remote, log = (await self._archive.topic.sync()).of(archive_name(partition)), partition.log
         partition.advance_start(start_after_deletions(remote, log.epochs, start_offset=log.earliest_offset, local_start_offset=log.log_start_offset))
         if offset < log.earliest_offset:
             raise OffsetOutOfRange(f"offset {offset} of {partition.name} was deleted")
@@ -92,12 +92,14 @@ class ArchivedLogs:
         raise StoreError(problem)
 
     async def copied_end(self, partition: Partition) -> Offset | None:
-        tier = self._tier_of(partition)
-        await tier.update(await self._archive.topic.sync())
-        return tier.copied_end if tier.copied_end > partition.log.earliest_offset else None
+        tiered_state = self._tiered_state_of(partition)
+        await tiered_state.update(await self._archive.topic.sync())
+        return tiered_state.copied_end if tiered_state.copied_end > partition.log.earliest_offset else None
 
-    async def end_after(self, partition: Partition, offset: Offset, *, is_in_leader: Callable[[LeaderEpoch, Offset], Awaitable[bool]]) -> RemoteEnd:
-        name, problem = remote_name(partition), f"no segment in the archive reaches offset {offset} of the leader's log"
+    async def end_after(
+        self, partition: Partition, offset: Offset, *, is_in_leader: Callable[[LeaderEpoch, Offset], Awaitable[bool]]
+    ) -> ArchivedLogEnd:
+        name, problem = archive_name(partition), f"no segment in the archive reaches offset {offset} of the leader's log"
         remote = (await self._archive.topic.sync()).of(name)
         for segment in sorted(remote.reaching(offset), key=lambda segment: (remote.is_marked(segment), segment.end_offset)):
             if await is_in_leader(segment.epoch_at(segment.end_offset), segment.end_offset):
@@ -106,26 +108,26 @@ class ArchivedLogs:
                     indexes = await self._files.indexes(source)
                     await self._files.producers(source, indexes)  # Only to check them.
                     with self._files.checking(source, INDEXES):
-                        return RemoteEnd(segment.end_offset, EpochCache.from_text(bytes(indexes.epochs).decode()).entries(), indexes.producers)
+                        return ArchivedLogEnd(segment.end_offset, EpochCache.from_text(bytes(indexes.epochs).decode()).entries(), indexes.producers)
                 except (ObjectDamaged, ObjectMissing) as damage:  # The next segment may do.
                     problem = str(damage)
         raise StoreError(problem)
 
     # --- Copies, for a repair ---
 
-    async def copy_head(self, partition: Partition) -> Head | None:
-        store, name = self._archive.store, remote_name(partition)
-        head = await read_head(store, name, await list_copy(store, name), notice=lambda _: None)
+    async def backup_head(self, partition: Partition) -> Head | None:
+        store, name = self._archive.store, archive_name(partition)
+        head = await read_head(store, name, await list_backup(store, name), notice=lambda _: None)
         if head is None or head.stamp.generation != self._archive.claim.generation_min:
             return None  # Another owner's copy may have other records with the same leader epochs.
         return head
 
-    async def read_copy(self, partition: Partition, head: Head, offset: Offset, *, size_bytes_max: int) -> Buffer:
+    async def read_backup(self, partition: Partition, head: Head, offset: Offset, *, size_bytes_max: int) -> Buffer:
         piece = next((each for each in head.pieces if each.start_offset <= offset < each.end_offset), None)
         if piece is None:
             return b""
-        name = remote_name(partition)
-        key = copy_key(name, piece.stamp)
+        name = archive_name(partition)
+        key = backup_key(name, piece.stamp)
         try:
             _, segment = Manifest.parse(await get_limited(self._archive.store, key + MANIFEST, MANIFEST_BYTES_MAX)).described()
         except ValueError as error:
@@ -143,7 +145,7 @@ class ArchivedLogs:
 
     async def read(
         self, partition: Partition, offset: Offset, *, size_bytes_max: int, batch_bytes_max: int, end_offset: Offset, is_committed: bool
-    ) -> RemoteRecords:
+    ) -> ArchivedRecords:
         try:
             return await self._read(
                 partition, offset, size_bytes_max=size_bytes_max, batch_bytes_max=batch_bytes_max, end_offset=end_offset, is_committed=is_committed
@@ -155,32 +157,32 @@ class ArchivedLogs:
 
     async def _read(
         self, partition: Partition, offset: Offset, *, size_bytes_max: int, batch_bytes_max: int, end_offset: Offset, is_committed: bool
-    ) -> RemoteRecords:
+    ) -> ArchivedRecords:
         if offset >= end_offset:
-            return RemoteRecords(b"")
+            return ArchivedRecords(b"")
         part = await self._part(partition, offset)
         self._archive.succeeded(f"reading {partition.name} at offset {offset}")
-        source, end_offset = Source.of(remote_name(partition), part.segment), min(end_offset, part.end_offset)
+        source, end_offset = Source.of(archive_name(partition), part.segment), min(end_offset, part.end_offset)
         with self._files.checking(source, LOG):
             position = await self._first_with_record(partition, source, offset)
             head = await self._files.read(source, position, HEADER_BYTES) if position < source.segment.size_bytes else b""
             if not len(head) or parse_header(head).base_offset >= end_offset:  # The topic was once compacted.
-                return RemoteRecords(encode_skip(end_offset - 1, epoch=partition.log.epochs.epoch_at(end_offset - 1)))
+                return ArchivedRecords(encode_skip(end_offset - 1, epoch=partition.log.epochs.epoch_at(end_offset - 1)))
             if size_at(head) > batch_bytes_max:
-                return RemoteRecords(b"", needed_bytes=size_at(head))
+                return ArchivedRecords(b"", needed_bytes=size_at(head))
             content = await self._files.read(source, position, max(min(size_bytes_max, READ_BYTES_MAX), size_at(head)))
             is_checked = (await self._files.manifest(source)).checksums is not None
             found = await in_slices(_whole_batches(content, end_offset=end_offset, segment_end=source.segment.end_offset, is_checked=is_checked))
         aborted = await self._aborted(partition, part, found.end_offset) if is_committed and found.has_transactions else ()
         if not found.size_bytes:
-            return RemoteRecords(b"")
+            return ArchivedRecords(b"")
         position += found.size_bytes
         self._move_on(partition, source, offset, found.end_offset, position)
         is_next_cached = position < source.segment.size_bytes and max(size_bytes_max, found.size_bytes) < -position % BLOCK_BYTES
         batches: Buffer = memoryview(content)[: found.size_bytes]
         if found.has_empty_batches:
             batches = await in_slices(without_empty_batches(batches))
-        return RemoteRecords(batches, aborted, is_next_cached=is_next_cached)
+        return ArchivedRecords(batches, aborted, is_next_cached=is_next_cached)
 
     async def _first_with_record(self, partition: Partition, source: Source, offset: Offset) -> int:
         """Return the position of the first batch that has a record at or after `offset`, or the size of the segment."""
@@ -249,7 +251,7 @@ class ArchivedLogs:
         while (left_blocks or not places) and end_offset < partition.log.log_start_offset and (part := self._known_part(partition, end_offset)):
             if part.segment.start_offset != end_offset:
                 break
-            places.append((Source.of(remote_name(partition), part.segment), 0))
+            places.append((Source.of(archive_name(partition), part.segment), 0))
             left_blocks, end_offset = self._files.read_ahead(*places[-1], left_blocks), part.segment.end_offset
         if places:
             self._cursors[places[0][0].key, next_offset] = _Cursor(places[0][1], now_ms, ahead_blocks)
@@ -260,7 +262,7 @@ class ArchivedLogs:
         """Return the aborted transactions with records from the start of a part to `end_offset`. Their markers may be in any later segment."""
         log, found = partition.log, list[tuple[ProducerId, Offset]]()
         while True:
-            source = Source.of(remote_name(partition), part.segment)
+            source = Source.of(archive_name(partition), part.segment)
             for number, aborted in enumerate((await self._files.indexes(source)).aborted_from(part.start_offset), 1):
                 if aborted.last_offset >= part.end_offset:
                     break
@@ -330,7 +332,7 @@ class ArchivedLogs:
         return largest_ms
 
     async def _search_in(self, partition: Partition, part: Part, timestamp_ms: int) -> TimestampOffset | None:
-        source = Source.of(remote_name(partition), part.segment)
+        source = Source.of(archive_name(partition), part.segment)
         offset = part.start_offset
         if part.segment.max_timestamp_ms >= 0:  # Otherwise the time index may lack records, too.
             indexes = await self._files.indexes(source)
@@ -373,7 +375,7 @@ class ArchivedLogs:
 
     async def _largest_in(self, partition: Partition, part: Part) -> int:
         """Return the largest timestamp of a part."""
-        source, largest_ms = Source.of(remote_name(partition), part.segment), -1
+        source, largest_ms = Source.of(archive_name(partition), part.segment), -1
         with self._files.checking(source, LOG):
             position = await self._start_for(source, part.start_offset)
             while position < source.segment.size_bytes:

@@ -8,10 +8,10 @@ from contextlib import suppress
 from typing import Final
 
 from raftlog.broker.archive.archive import Archive
-from raftlog.broker.archive.replica_state import Tier
+from raftlog.broker.archive.replica_state import TieredReplicaState
 from raftlog.core.archive.objects import INDEXES, LOG, MANIFEST, key_of, topic_folder
 from raftlog.core.archive.owners import PREVIEW, RUN_TAKE
-from raftlog.core.archive.segments import RemoteName, RemotePartition, RemoteSegment, SegmentState
+from raftlog.core.archive.segments import ArchiveName, RemotePartition, RemoteSegment, SegmentState
 from raftlog.core.metadata.entities import EMPTY
 from raftlog.errors import ObjectDamaged, ObjectMissing, StoreError
 from raftlog.storage.archive.archived_segments import require_objects
@@ -35,7 +35,7 @@ async def sizes_below(archive: Archive, prefix: str) -> dict[str, int]:
     return sizes
 
 
-async def lacking(archive: Archive, name: RemoteName, segments: Sequence[RemoteSegment], sizes: Mapping[str, int] = EMPTY) -> list[RemoteSegment]:
+async def lacking(archive: Archive, name: ArchiveName, segments: Sequence[RemoteSegment], sizes: Mapping[str, int] = EMPTY) -> list[RemoteSegment]:
     """Return the segments that a restore would find damaged. `sizes` from a listing save requests."""
     found = []
     for start in range(0, len(segments), SEGMENTS_AT_ONCE):
@@ -58,7 +58,7 @@ async def _is_whole(archive: Archive, key: str, log_bytes: int, sizes: Mapping[s
     return False
 
 
-async def has_records(archive: Archive, name: RemoteName, segment: RemoteSegment, sizes: Mapping[str, int]) -> bool:
+async def has_records(archive: Archive, name: ArchiveName, segment: RemoteSegment, sizes: Mapping[str, int]) -> bool:
     """Return True if the `.log` of a segment is whole and not empty, whatever has become of its other objects."""
     key = key_of(name, segment) + LOG
     with suppress(ObjectMissing):
@@ -67,7 +67,7 @@ async def has_records(archive: Archive, name: RemoteName, segment: RemoteSegment
     return False
 
 
-async def require_all(archive: Archive, name: RemoteName, segments: Sequence[RemoteSegment]) -> None:
+async def require_all(archive: Archive, name: ArchiveName, segments: Sequence[RemoteSegment]) -> None:
     """Raise Incomplete if the store lacks one of these segments, unless it was deleted meanwhile."""
     for segment in segments:
         if await lacking(archive, name, [segment]) and (await archive.topic.sync()).of(name).state_of(segment.id) is SegmentState.COPY_FINISHED:
@@ -75,29 +75,29 @@ async def require_all(archive: Archive, name: RemoteName, segments: Sequence[Rem
             raise Incomplete(f"the archive lacks objects of {key_of(name, segment)}, or they are damaged. {advice}")
 
 
-def is_check_due(archive: Archive, tier: Tier, remote: RemotePartition) -> bool:
+def is_check_due(archive: Archive, tiered_state: TieredReplicaState, remote: RemotePartition) -> bool:
     """Return True if a leader should list its segments: some time after its election, and after each upload."""
-    if tier.partition.leading is None or not remote.finished or archive.settings.archive_read_only:
+    if tiered_state.partition.leading is None or not remote.finished or archive.settings.archive_read_only:
         return False
-    now_ms, basis = archive.clock.monotonic_ms(), (tier.partition.leader_epoch, len(remote.finished) + remote.removal_count)
-    if tier.next_check is None and tier.checked != basis:
-        tier.next_check = (basis, now_ms + CHECK_INTERVALS * archive.settings.archive_interval_ms)
-    return tier.next_check is not None and tier.next_check[1] <= now_ms
+    now_ms, basis = archive.clock.monotonic_ms(), (tiered_state.partition.leader_epoch, len(remote.finished) + remote.removal_count)
+    if tiered_state.next_check is None and tiered_state.checked != basis:
+        tiered_state.next_check = (basis, now_ms + CHECK_INTERVALS * archive.settings.archive_interval_ms)
+    return tiered_state.next_check is not None and tiered_state.next_check[1] <= now_ms
 
 
-async def check(archive: Archive, tier: Tier) -> None:
+async def check(archive: Archive, tiered_state: TieredReplicaState) -> None:
     """Look for all segments of a partition with one listing. Raises Incomplete."""
     await archive.claim.confirm()
-    name = tier.name
+    name = tiered_state.name
     segments, suspects = list(archive.topic.catalog.of(name).finished), []
     sizes = await sizes_below(archive, f"{topic_folder(name.topic, name.topic_id)}{name.partition}/")
     for number, segment in enumerate(segments, 1):
         key = key_of(name, segment)
         is_listed = sizes.get(key + LOG) == segment.size_bytes and sizes.get(key + INDEXES) and sizes.get(key + MANIFEST)
-        if not is_listed and segment.end_offset > tier.partition.log.earliest_offset:
+        if not is_listed and segment.end_offset > tiered_state.partition.log.earliest_offset:
             suspects.append(segment)
         if number % KEYS_PER_SLICE == 0:
             await asyncio.sleep(0)
     await require_all(archive, name, suspects)
-    if tier.next_check is not None:
-        tier.checked, tier.next_check = tier.next_check[0], None
+    if tiered_state.next_check is not None:
+        tiered_state.checked, tiered_state.next_check = tiered_state.next_check[0], None

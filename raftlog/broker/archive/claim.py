@@ -31,7 +31,7 @@ class Refused(StoreError):
     """The store has answered, and the archive is missing or not this cluster's. The message says what to do."""
 
 
-def keeper_of(image: MetadataImage) -> NodeId:
+def archive_coordinator_of(image: MetadataImage) -> NodeId:
     """Return the broker that should look after the archive, or NO_NODE."""
     partition = image.partition((REMOTE_METADATA_TOPIC, 0))
     return NO_NODE if partition is None else partition.leader
@@ -64,9 +64,9 @@ class Claim:
         self._confirming = OccasionalWork(self._serve_confirmations, CONFIRMING)
 
     @property
-    def is_keeper(self) -> bool:
+    def is_coordinator(self) -> bool:
         """True if this broker looks after the archive for its cluster. For a moment two brokers may think so."""
-        return keeper_of(self._metadata.image) == self._settings.node_id and not self._is_cut_off()
+        return archive_coordinator_of(self._metadata.image) == self._settings.node_id and not self._is_cut_off()
 
     @property
     def generation_min(self) -> int:

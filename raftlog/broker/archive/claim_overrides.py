@@ -24,7 +24,7 @@ def request_of(image: MetadataImage) -> str:
     return request.strip()
 
 
-class Requests:
+class ClaimOverrides:
     """`ignored` says why the last request had no effect, until the keeper finds something else in the store."""
 
     def __init__(self, metadata: MetadataFollower, cluster_id: str) -> None:

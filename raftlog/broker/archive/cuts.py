@@ -18,10 +18,10 @@ from typing import Final, NamedTuple
 
 from raftlog.background import BackgroundTasks
 from raftlog.broker.archive.archive import PARTITIONS_PER_SLICE, Archive
-from raftlog.broker.archive.backup_scheduler import Copies
-from raftlog.broker.archive.partition_backup import Copy
+from raftlog.broker.archive.backup_scheduler import BackupScheduler
+from raftlog.broker.archive.partition_backup import PartitionBackup
 from raftlog.broker.archive.partition_progress import Mode, Recorded
-from raftlog.broker.archive.replica_state import Tier
+from raftlog.broker.archive.replica_state import TieredReplicaState
 from raftlog.broker.coordinators.groups import GroupCoordinators, topics_with_stale_offsets
 from raftlog.broker.coordinators.transactions import TransactionCoordinators
 from raftlog.broker.replication.replicas import ReplicaManager
@@ -61,7 +61,7 @@ class _GroupTopics(NamedTuple):
 class _PendingCut:
     """A cut whose records are not known to be in the archive yet."""
 
-    copy: Copy
+    backup: PartitionBackup
     mode: Mode
     is_tiered: bool
     start_offset: Offset
@@ -80,7 +80,7 @@ class _Recording:
     asked_ms: int
     committed_count: int = 0  # Of transactions, when the pause took effect.
     pending: dict[TopicPartition, _PendingCut] = field(default_factory=dict)
-    done: dict[Copy, Cut] = field(default_factory=dict)
+    done: dict[PartitionBackup, Cut] = field(default_factory=dict)
     group_topics: _GroupTopics | None = None  # Until they are compared with the moment's.
     obstacle: str = ""
 
@@ -92,15 +92,15 @@ class Cuts:
         self,
         archive: Archive,
         replicas: ReplicaManager,
-        copies: Copies,
+        backups: BackupScheduler,
         groups: GroupCoordinators,
         transactions: TransactionCoordinators,
-        upload: Callable[[Tier], None],
+        upload: Callable[[TieredReplicaState], None],
     ) -> None:
         self.work = BackgroundTasks()
         self._archive = archive
         self._replicas = replicas
-        self._copies = copies
+        self._backups = backups
         self._groups = groups
         self._transactions = transactions
         self._upload = upload
@@ -132,9 +132,9 @@ class Cuts:
             await self._note_starts(recording)
             if self._groups.loaded():
                 recording.group_topics = _GroupTopics(self._replicas.image, topics_with_stale_offsets(self._groups))
-            await self._note_ends(recording, lambda copy: copy.led.name.topic in OF_GROUPS)
+            await self._note_ends(recording, lambda backup: backup.progress.name.topic in OF_GROUPS)
         elif step is Step.RECORDS:
-            await self._note_ends(recording, lambda copy: not copy.led.has_schemas)
+            await self._note_ends(recording, lambda backup: not backup.progress.has_schemas)
         elif step is Step.RESUME:
             await self._note_ends(recording, lambda _: True)  # Only the schemas are left.
             self._resume(recording)
@@ -157,10 +157,10 @@ class Cuts:
             return Answer(holder=_waiting_text(next(iter(recording.pending.values()))))
         return Answer(cuts=list(recording.done.values()))
 
-    async def _led(self) -> AsyncIterator[Copy]:
+    async def _leader_backups(self) -> AsyncIterator[PartitionBackup]:
         for number, partition in enumerate(list(self._replicas.hosted()), 1):
-            if (copy := self._copies.of(partition)) is not None:
-                yield copy
+            if (backup := self._backups.of(partition)) is not None:
+                yield backup
             if number % PARTITIONS_PER_SLICE == 0:
                 await asyncio.sleep(0)
 
@@ -172,15 +172,15 @@ class Cuts:
         history.newest = question.moment
         if recording is not None and recording.id == question.moment:
             self._recording = None
-            for copy, cut in recording.done.items():
+            for backup, cut in recording.done.items():
                 recorded = Recorded(cut.start_offset, cut.end_offset, cut.head)
-                copy.led.note_recorded(recorded, at_ms=recording.begun_ms)
+                backup.progress.note_recorded(recorded, at_ms=recording.begun_ms)
         if question.oldest not in (None, history.oldest) and not self._is_reading_oldest:
             self._is_reading_oldest = True
             self.work.spawn(self._read_oldest(question.oldest))
         waiting_ms = 0
-        async for copy in self._led():
-            waiting_ms = max(waiting_ms, copy.led.unrecorded_ms(), copy.unrecorded_head_ms())
+        async for backup in self._leader_backups():
+            waiting_ms = max(waiting_ms, backup.progress.unrecorded_ms(), backup.unrecorded_head_ms())
         return Answer(waiting_ms=waiting_ms)
 
     async def _read_oldest(self, oldest: MomentId) -> None:
@@ -210,28 +210,28 @@ class Cuts:
         recording.committed_count = self._transactions.committed_count
 
     async def _note_starts(self, recording: _Recording) -> None:
-        async for copy in self._led():
+        async for backup in self._leader_backups():
             _require_alive(recording)
-            led = copy.led
-            log = led.partition.log
+            progress = backup.progress
+            log = progress.partition.log
             is_tiered = log.config.remote_storage_enable
-            led.untiered_from = None if is_tiered else (led.untiered_from or recording.id)
-            recording.pending[led.partition.name] = _PendingCut(
-                copy=copy,
-                mode=led.mode,
+            progress.untiered_from = None if is_tiered else (progress.untiered_from or recording.id)
+            recording.pending[progress.partition.name] = _PendingCut(
+                backup=backup,
+                mode=progress.mode,
                 is_tiered=is_tiered,
                 start_offset=log.earliest_offset,
                 start_epochs=log.epochs.entries(),
-                tiered_end=led.tiered_end(),
+                tiered_end=progress.tiered_end(),
             )
 
-    async def _note_ends(self, recording: _Recording, is_next: Callable[[Copy], bool]) -> None:
+    async def _note_ends(self, recording: _Recording, is_next: Callable[[PartitionBackup], bool]) -> None:
         """Note the end of each partition that `is_next` accepts, unless an earlier step has done so."""
         for number, cut in enumerate(list(recording.pending.values()), 1):
             _require_alive(recording)
-            if cut.end is None and is_next(cut.copy):
+            if cut.end is None and is_next(cut.backup):
                 cut.end = _end_of(cut)
-                cut.copy.led.partition.log.compaction_limit = cut.end.offset
+                cut.backup.progress.partition.log.compaction_limit = cut.end.offset
             if number % PARTITIONS_PER_SLICE == 0:
                 await asyncio.sleep(0)
 
@@ -288,31 +288,31 @@ class Cuts:
     def _advance(self, recording: _Recording, cut: _PendingCut) -> None:
         """Complete a cut if the archive has its records. Otherwise begin their upload."""
         assert cut.end is not None
-        archive, copy, led = self._archive, cut.copy, cut.copy.led
-        config = led.partition.log.config
-        if not led.is_current or led.mode is not cut.mode or config.remote_storage_enable != cut.is_tiered:
-            raise Obstacle(f"{led.name} has got another leader or other configs")
+        archive, backup, progress = self._archive, cut.backup, cut.backup.progress
+        config = progress.partition.log.config
+        if not progress.is_current or progress.mode is not cut.mode or config.remote_storage_enable != cut.is_tiered:
+            raise Obstacle(f"{progress.name} has got another leader or other configs")
         if self._is_archived(cut, cut.end.offset):
-            recording.done[copy] = Cut(
-                topic_id=led.name.topic_id,
-                partition=led.name.partition,
+            recording.done[backup] = Cut(
+                topic_id=progress.name.topic_id,
+                partition=progress.name.partition,
                 start_offset=cut.start_offset,
                 end_offset=cut.end.offset,
                 epochs=cut.end.epochs,
-                head=copy.newest_stamp,
+                head=backup.newest_stamp,
                 is_copied=cut.mode is Mode.COPIED,
                 is_tiered=cut.is_tiered,
             )
-            _release(recording.pending.pop(led.partition.name))
+            _release(recording.pending.pop(progress.partition.name))
             return
         waited_ms = archive.clock.monotonic_ms() - recording.begun_ms
         if config.compacts and waited_ms > COMPACTION_WAIT_INTERVALS * archive.settings.archive_interval_ms:
             raise Obstacle(_waiting_text(cut))
         if cut.mode is Mode.COPIED:
-            self._copies.hurry(copy, cut.end.offset)
-        elif (tier := led.tier) is not None:
-            tier.wanted_end = cut.end.offset
-            self._upload(tier)
+            self._backups.hurry(backup, cut.end.offset)
+        elif (tiered_state := progress.tiered_state) is not None:
+            tiered_state.wanted_end = cut.end.offset
+            self._upload(tiered_state)
 
     def _is_archived(self, cut: _PendingCut, end_offset: Offset) -> bool:
         """Return True if the archive has the records of a cut.
@@ -320,26 +320,26 @@ class Cuts:
         An archive that reaches the end may still lack the first ones, if they were deleted before
         their upload. That raises Obstacle.
         """
-        led, log = cut.copy.led, cut.copy.led.partition.log
+        progress, log = cut.backup.progress, cut.backup.progress.partition.log
         first_offset = max(cut.start_offset, cut.tiered_end)
         if cut.mode is Mode.EXCLUDED or end_offset <= cut.start_offset:
             return True
-        if led.is_outdated:
+        if progress.is_outdated:
             return False
         if cut.mode is Mode.COPIED:
-            if not cut.copy.reaches(end_offset):
+            if not cut.backup.reaches(end_offset):
                 return False
-            head = led.head
+            head = progress.head
             has_all = end_offset <= first_offset or (head is not None and head.start_offset <= first_offset and end_offset <= head.end_offset)
         else:
-            catalog, tier = self._archive.topic.catalog, led.tier
-            if tier is None or not tier.is_current(catalog) or led.tiered_end() < end_offset:
+            catalog, tiered_state = self._archive.topic.catalog, progress.tiered_state
+            if tiered_state is None or not tiered_state.is_current(catalog) or progress.tiered_end() < end_offset:
                 return False
-            has_all = log.earliest_offset <= first_offset or catalog.of(led.name).has_range(
-                log.epochs, start_offset=first_offset, end_offset=end_offset, high_watermark=led.partition.high_watermark
+            has_all = log.earliest_offset <= first_offset or catalog.of(progress.name).has_range(
+                log.epochs, start_offset=first_offset, end_offset=end_offset, high_watermark=progress.partition.high_watermark
             )
         if not has_all:
-            raise Obstacle(f"records of {led.name} were deleted before their upload")
+            raise Obstacle(f"records of {progress.name} were deleted before their upload")
         return True
 
     async def before_deletion(self, partitions: Collection[TopicPartition], *, timeout_ms: int) -> None:
@@ -384,13 +384,13 @@ def _end_of(cut: _PendingCut) -> _End:
 
     The high watermark of a new or cut-off leader may be too low: it could lack acknowledged output.
     """
-    led, partition = cut.copy.led, cut.copy.led.partition
+    progress, partition = cut.backup.progress, cut.backup.progress.partition
     end_offset = partition.high_watermark
     if cut.mode is Mode.EXCLUDED:
         if partition.log.config.remote_storage_enable:  # Its uploads are off, but its older records are in the archive.
-            end_offset = min(end_offset, led.tiered_end())
-    elif not led.is_sure or end_offset < led.leading.epoch_start_offset:
-        raise Obstacle(f"the leader of {led.name} does not know yet which records are committed")
+            end_offset = min(end_offset, progress.tiered_end())
+    elif not progress.is_sure or end_offset < progress.leading.epoch_start_offset:
+        raise Obstacle(f"the leader of {progress.name} does not know yet which records are committed")
     log = partition.log
     deleted = [(epoch, offset) for epoch, offset in cut.start_epochs if offset < log.earliest_offset]
     epochs = EpochCache()
@@ -402,14 +402,14 @@ def _end_of(cut: _PendingCut) -> _End:
 
 def _release(cut: _PendingCut) -> None:
     """Let compaction and uploads follow their usual rules again."""
-    led = cut.copy.led
-    led.partition.log.compaction_limit = None
-    if led.tier is not None:
-        led.tier.wanted_end = 0
+    progress = cut.backup.progress
+    progress.partition.log.compaction_limit = None
+    if progress.tiered_state is not None:
+        progress.tiered_state.wanted_end = 0
 
 
 def _waiting_text(cut: _PendingCut) -> str:
-    led = cut.copy.led
-    if cut.mode is Mode.TIERED and cut.end is not None and led.partition.last_stable_offset < cut.end.offset:
-        return f"{led.name} has an open transaction"
-    return f"{led.name} is not uploaded yet"
+    progress = cut.backup.progress
+    if cut.mode is Mode.TIERED and cut.end is not None and progress.partition.last_stable_offset < cut.end.offset:
+        return f"{progress.name} has an open transaction"
+    return f"{progress.name} is not uploaded yet"

@@ -19,11 +19,11 @@ from raftlog.broker.archive.claim import Refused
 from raftlog.broker.archive.removals import Removals, some_segments
 from raftlog.broker.archive.renewals import QUIET_FAILURES, period_ms
 from raftlog.broker.cluster.metadata import MetadataFollower
-from raftlog.core.archive.backups import COPIES
+from raftlog.core.archive.backups import BACKUPS
 from raftlog.core.archive.envelope import NewerFormat
 from raftlog.core.archive.objects import topic_folder, topic_of
 from raftlog.core.archive.progress import Entry, Progress
-from raftlog.core.archive.segments import RemoteName
+from raftlog.core.archive.segments import ArchiveName
 from raftlog.core.archive.state import DeletedTopic, State, encode_note
 from raftlog.core.metadata.entities import EMPTY, Topic
 from raftlog.core.metadata.image import MetadataImage
@@ -134,7 +134,7 @@ class DeletedTopics:
                 state = self._written()
                 is_quiet = state is self._quiet_state and round_count % ROUNDS_PER_QUIET_LOOK > 0
                 if state is not None and not is_quiet:
-                    await self._look_at_all(state, lists_copies=round_count % ROUNDS_PER_LISTING == 0)
+                    await self._look_at_all(state, lists_backups=round_count % ROUNDS_PER_LISTING == 0)
                 round_count, failure_count = 0 if state is None else round_count + 1, 0
                 archive.succeeded(PURGING)
             except Refused:
@@ -144,15 +144,15 @@ class DeletedTopics:
                 if failure_count > QUIET_FAILURES:
                     archive.failed(PURGING, error)
 
-    async def _look_at_all(self, state: State, *, lists_copies: bool) -> None:
+    async def _look_at_all(self, state: State, *, lists_backups: bool) -> None:
         """The notes of all topics that `state` lacks were written before it, so the listing has them."""
         archive = self._archive
         keys = await note_keys(archive.store)
         tiered = await self._tiered_partitions(state)
         unnoted = {topic_id: names[0].topic for topic_id, names in tiered.items() if topic_id in state.image.deletions}
-        if lists_copies and any(True for _ in state.image.deletions):
-            async for stored in archive.store.list(COPIES):
-                if (found := topic_of(stored.key.removeprefix(COPIES))) is not None and found[1] in state.image.deletions:
+        if lists_backups and any(True for _ in state.image.deletions):
+            async for stored in archive.store.list(BACKUPS):
+                if (found := topic_of(stored.key.removeprefix(BACKUPS))) is not None and found[1] in state.image.deletions:
                     unnoted[found[1]] = found[0]
         for topic_id, name in unnoted.items():
             if topic_id not in keys:  # It came and went while no keeper was looking, or an upload was late.
@@ -176,9 +176,9 @@ class DeletedTopics:
         if problem is not None:
             raise StoreError(problem)
 
-    async def _tiered_partitions(self, state: State) -> dict[TopicId, list[RemoteName]]:
+    async def _tiered_partitions(self, state: State) -> dict[TopicId, list[ArchiveName]]:
         """Return the partitions with remote segments of the topics that a state lacks."""
-        found: dict[TopicId, list[RemoteName]] = {}
+        found: dict[TopicId, list[ArchiveName]] = {}
         for count, remote in enumerate(list((await self._archive.topic.sync()).partitions.values()), 1):
             if (remote.finished or remote.unfinished) and remote.name.topic_id not in state.image.topic_names:
                 found.setdefault(remote.name.topic_id, []).append(remote.name)
@@ -186,7 +186,7 @@ class DeletedTopics:
                 await asyncio.sleep(0)
         return found
 
-    async def _look_at(self, note: DeletedTopic, keys: list[str], state: State, tiered: Iterable[RemoteName]) -> None:
+    async def _look_at(self, note: DeletedTopic, keys: list[str], state: State, tiered: Iterable[ArchiveName]) -> None:
         archive, topic = self._archive, note.topic
         retention_ms = archive.settings.archive_deleted_topics_retention_ms
         if note.head.stamp > state.head.stamp or self._written() is None:
@@ -198,7 +198,7 @@ class DeletedTopics:
         elif note.head.is_deleted and 0 <= retention_ms <= archive.clock.trusted_wall_ms() - note.head.written_ms:
             await self._purge(note, keys, tiered)
 
-    async def _purge(self, note: DeletedTopic, keys: list[str], tiered: Iterable[RemoteName]) -> None:
+    async def _purge(self, note: DeletedTopic, keys: list[str], tiered: Iterable[ArchiveName]) -> None:
         archive, topic = self._archive, note.topic
         await self._delete(keys[1:])
         await self._put(DeletedTopic(note.head, Topic(topic.name, topic.topic_id, {}), EMPTY))  # No restore brings back a part of it.
@@ -206,7 +206,7 @@ class DeletedTopics:
             while segments := some_segments(archive.topic.catalog.of(name)):
                 await self._removals.remove(name, segments)
         folder = topic_folder(topic.name, topic.topic_id)
-        for prefix in (folder, COPIES + folder):  # The catalog of a restored cluster lacks the segments of topics that were deleted before.
+        for prefix in (folder, BACKUPS + folder):  # The catalog of a restored cluster lacks the segments of topics that were deleted before.
             found = []
             async for stored in archive.store.list(prefix):
                 found.append(stored.key)

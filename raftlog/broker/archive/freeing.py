@@ -27,22 +27,22 @@ from itertools import takewhile
 from typing import Final
 
 from raftlog.broker.archive.archive import Archive
-from raftlog.broker.archive.backup_scheduler import Copies
+from raftlog.broker.archive.backup_scheduler import BackupScheduler
 from raftlog.broker.archive.checks import KEYS_PER_SLICE
 from raftlog.broker.archive.history import History
-from raftlog.broker.archive.partition_progress import Led
+from raftlog.broker.archive.partition_progress import PartitionProgress
 from raftlog.broker.archive.previews import Shown
 from raftlog.broker.archive.removals import SEGMENTS_PER_STEP, Removals
 from raftlog.broker.cluster.metadata import MetadataFollower
 from raftlog.broker.replication.replicas import ReplicaManager
 from raftlog.core.archive import records, state
-from raftlog.core.archive.backups import COPIES, HEAD, Listing, Piece, Stamp, copy_key, head_stamps
+from raftlog.core.archive.backups import BACKUPS, HEAD, Listing, Piece, Stamp, backup_key, head_stamps
 from raftlog.core.archive.moments import MomentId
 from raftlog.core.archive.objects import key_of, topic_of
-from raftlog.core.archive.segments import RemoteName, RemoteSegment, SegmentState
+from raftlog.core.archive.segments import ArchiveName, RemoteSegment, SegmentState
 from raftlog.errors import ObjectDamaged, ObjectMissing, StoreError
 from raftlog.ids import Offset, TopicId, TopicName
-from raftlog.storage.archive.archived_backups import get_head, list_copies
+from raftlog.storage.archive.archived_backups import get_head, list_backups
 from raftlog.storage.archive.archived_cluster import note_keys, read_note
 from raftlog.storage.archive.archived_moments import list_moments
 from raftlog.text.display import counted, iso_time, size_text
@@ -60,7 +60,7 @@ class _Item:
     later_keys: list[str] = field(default_factory=list)
     topic_id: TopicId | None = None  # This and the next are set for a deleted topic.
     deletion: state.Stamp | None = None
-    name: RemoteName | None = None
+    name: ArchiveName | None = None
     segments: Sequence[RemoteSegment] = ()
     stamps: set[Stamp] = field(default_factory=set)
     end_offset: Offset = 0  # The deleted records end here.
@@ -72,13 +72,13 @@ class Freeing:
         self,
         archive: Archive,
         replicas: ReplicaManager,
-        copies: Copies,
+        backups: BackupScheduler,
         removals: Removals,
         metadata: MetadataFollower,
     ) -> None:
         self._archive = archive
         self._replicas = replicas
-        self._copies = copies
+        self._backups = backups
         self._removals = removals
         self._metadata = metadata
 
@@ -137,23 +137,23 @@ class Freeing:
         await self._require_own()
         await archive.topic.sync()
         items, history = await self._old_moments(shown)
-        if archive.claim.is_keeper:
+        if archive.claim.is_coordinator:
             topics = await self._deleted_topics(history if spares_moment else None)
             items += [item for item in topics if shown is None or item.topic_id in shown.deletions]
-        listings = await list_copies(archive.store)
+        listings = await list_backups(archive.store)
         for partition in list(self._replicas.hosted()):
-            if (copy := self._copies.of(partition)) is not None:
-                led = copy.led
-                start_offset = led.partition.log.earliest_offset
+            if (backup := self._backups.of(partition)) is not None:
+                progress = backup.progress
+                start_offset = progress.partition.log.earliest_offset
                 if spares_moment:
-                    start_offset = history.needed_start(led.name, start_offset)
+                    start_offset = history.needed_start(progress.name, start_offset)
                 if shown is not None:
-                    start_offset = min(start_offset, shown.end_offsets.get(led.name, 0))
-                items += self._deleted_segments(led, start_offset)
-                listing = listings.get(led.name, {})
+                    start_offset = min(start_offset, shown.end_offsets.get(progress.name, 0))
+                items += self._deleted_segments(progress, start_offset)
+                listing = listings.get(progress.name, {})
                 # Without its head, nothing tells which pieces of a copy are needed. All stay.
                 with suppress(ObjectDamaged, ObjectMissing):
-                    items += await self._old_pieces(led, listing, history, start_offset, shown)
+                    items += await self._old_pieces(progress, listing, history, start_offset, shown)
             await asyncio.sleep(0)
         return items, history
 
@@ -198,7 +198,7 @@ class Freeing:
         sizes: dict[TopicId, int] = defaultdict(int)
         count = 0
         async for stored in store.list(""):
-            if (topic := topic_of(stored.key.removeprefix(COPIES))) is not None:
+            if (topic := topic_of(stored.key.removeprefix(BACKUPS))) is not None:
                 _, topic_id = topic
                 if topic_id in deletions and topic_id not in image.topic_names:
                     keys[topic].append(stored.key)
@@ -226,8 +226,8 @@ class Freeing:
             return None
         return head.stamp if head.is_deleted else None
 
-    def _deleted_segments(self, led: Led, start_offset: Offset) -> list[_Item]:
-        finished = self._archive.topic.catalog.of(led.name).finished
+    def _deleted_segments(self, progress: PartitionProgress, start_offset: Offset) -> list[_Item]:
+        finished = self._archive.topic.catalog.of(progress.name).finished
         early = takewhile(lambda segment: segment.start_offset < start_offset, finished)
         segments = [segment for segment in early if segment.end_offset <= start_offset]
         if not segments:
@@ -235,13 +235,13 @@ class Freeing:
         size = size_text(sum(segment.size_bytes for segment in segments))
         end_offset = max(segment.end_offset for segment in segments)
         offsets = f"{segments[0].start_offset} to {end_offset - 1}"
-        text = f"the deleted records of {led.name}, offsets {offsets} ({size})"
-        is_allowed = partial(_is_sure, led)
-        return [_Item(text=text, name=led.name, segments=segments, end_offset=end_offset, is_allowed=is_allowed)]
+        text = f"the deleted records of {progress.name}, offsets {offsets} ({size})"
+        is_allowed = partial(_is_sure, progress)
+        return [_Item(text=text, name=progress.name, segments=segments, end_offset=end_offset, is_allowed=is_allowed)]
 
     async def _old_pieces(
         self,
-        led: Led,
+        progress: PartitionProgress,
         listing: Listing,
         history: History,
         start_offset: Offset,
@@ -252,47 +252,47 @@ class Freeing:
         if not stamps:
             return []
         # A broker that has started on a full store has not read its head yet.
-        kept = newest = led.head or await get_head(self._archive.store, led.name, stamps[0])
+        kept = newest = progress.head or await get_head(self._archive.store, progress.name, stamps[0])
         needless: set[Stamp] = set()
         pieces = list(newest.pieces)
-        if (first_head := history.first_needed_head(led.name, newest.stamp)) is not None:
+        if (first_head := history.first_needed_head(progress.name, newest.stamp)) is not None:
             if first_head != newest.stamp:
-                kept = await get_head(self._archive.store, led.name, first_head)
+                kept = await get_head(self._archive.store, progress.name, first_head)
             named = {*kept.named(), *newest.named()}
             needless = {stamp for stamp, _ in listing if stamp < first_head} - named
             pieces += kept.pieces
         else:
             # All heads stay, and only the older ones name the records that were deleted earlier.
-            pieces += await self._pieces_of(led, [each for each in stamps if each < newest.stamp])
+            pieces += await self._pieces_of(progress, [each for each in stamps if each < newest.stamp])
         deleted = [piece for piece in pieces if piece.end_offset <= start_offset]
         needless |= {piece.stamp for piece in deleted}
         if shown is not None:
-            needless &= shown.stamps.get(led.name, set())
+            needless &= shown.stamps.get(progress.name, set())
         objects = [(stamp, suffix) for stamp, suffix in sorted(listing) if stamp in needless]
         if not objects:
             return []
         size = size_text(sum(listing[each] for each in objects))
-        heads = [copy_key(led.name, stamp) + suffix for stamp, suffix in objects if suffix == HEAD]
-        rest = [copy_key(led.name, stamp) + suffix for stamp, suffix in objects if suffix != HEAD]
-        text = f"the deleted and replaced records of {led.name} ({size})"
+        heads = [backup_key(progress.name, stamp) + suffix for stamp, suffix in objects if suffix == HEAD]
+        rest = [backup_key(progress.name, stamp) + suffix for stamp, suffix in objects if suffix != HEAD]
+        text = f"the deleted and replaced records of {progress.name} ({size})"
         return [
             _Item(
                 text=text,
                 keys=heads,
                 later_keys=rest,
-                name=led.name,
+                name=progress.name,
                 stamps=needless,
                 end_offset=max((piece.end_offset for piece in deleted), default=0),
-                is_allowed=partial(_is_sure, led),
+                is_allowed=partial(_is_sure, progress),
             )
         ]
 
-    async def _pieces_of(self, led: Led, stamps: Sequence[Stamp]) -> set[Piece]:
+    async def _pieces_of(self, progress: PartitionProgress, stamps: Sequence[Stamp]) -> set[Piece]:
         """Return the pieces of those heads that can be read."""
         pieces: set[Piece] = set()
         for stamp in stamps:
             with suppress(ObjectDamaged, ObjectMissing):
-                pieces.update((await get_head(self._archive.store, led.name, stamp)).pieces)
+                pieces.update((await get_head(self._archive.store, progress.name, stamp)).pieces)
         return pieces
 
     # --- Deleting ---
@@ -340,8 +340,8 @@ def _fitting(items: list[_Item]) -> list[_Item]:
     return items
 
 
-def _is_sure(led: Led) -> bool:
-    return led.is_sure
+def _is_sure(progress: PartitionProgress) -> bool:
+    return progress.is_sure
 
 
 def _giving_up(old: Sequence[MomentId]) -> list[_Item]:

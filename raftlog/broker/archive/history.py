@@ -13,7 +13,7 @@ from raftlog.broker.cluster.metadata import MetadataFollower
 from raftlog.core.archive import state
 from raftlog.core.archive.backups import Stamp
 from raftlog.core.archive.moments import Cut, MomentId, has_moments
-from raftlog.core.archive.segments import RemoteName
+from raftlog.core.archive.segments import ArchiveName
 from raftlog.environment import ObjectStore
 from raftlog.ids import Offset, TopicId
 from raftlog.storage.archive.archived_moments import read_moment
@@ -49,14 +49,14 @@ class History:
             self._metadata_offset = moment.metadata_offset
             self._cuts = moment.cuts_by_partition()
 
-    def _cut(self, name: RemoteName) -> Cut | None:
+    def _cut(self, name: ArchiveName) -> Cut | None:
         return self._cuts.get((name.topic_id, name.partition))
 
-    def has_cut(self, name: RemoteName) -> bool:
+    def has_cut(self, name: ArchiveName) -> bool:
         """Return True if the oldest moment has a partition."""
         return self._cut(name) is not None
 
-    def needed_start(self, name: RemoteName, start_offset: Offset) -> Offset:
+    def needed_start(self, name: ArchiveName, start_offset: Offset) -> Offset:
         """Return the first offset that is needed of a log that now begins at `start_offset`."""
         if not self.is_on:
             return start_offset
@@ -69,14 +69,14 @@ class History:
             return False
         return untiered_from is None or self.oldest is None or self.oldest < untiered_from
 
-    def first_needed_head(self, name: RemoteName, newest: Stamp) -> Stamp | None:
+    def first_needed_head(self, name: ArchiveName, newest: Stamp) -> Stamp | None:
         """Return the head from which on all heads of a copy are needed. None: all that there are."""
         if not self.is_on:
             return newest
         cut = self._cut(name)
         return None if cut is None or cut.head is None else min(cut.head, newest)
 
-    def needs_copy(self, name: RemoteName, newest: Stamp | None) -> bool:
+    def needs_backup(self, name: ArchiveName, newest: Stamp | None) -> bool:
         """Return True if a moment may need the copy of a partition that is no longer copied.
 
         If `newest` was written after the oldest moment, a later moment may rely on it.

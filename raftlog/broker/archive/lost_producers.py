@@ -12,9 +12,9 @@ from contextlib import suppress
 from typing import Final
 
 from raftlog.broker.archive.archive import Archive
-from raftlog.broker.archive.replica_state import Tier
-from raftlog.broker.archive.segment_objects import RemoteFiles, Source
-from raftlog.broker.replication.partitions.archive_interface import RemoteLogs
+from raftlog.broker.archive.replica_state import TieredReplicaState
+from raftlog.broker.archive.segment_objects import SegmentObjects, Source
+from raftlog.broker.replication.partitions.archive_interface import ArchiveInterface
 from raftlog.core.archive.retention import start_after_deletions
 from raftlog.core.archive.segments import Part
 from raftlog.core.log.producers import ProducerStates
@@ -42,71 +42,71 @@ logger = logging.getLogger("raftlog.broker.tiering.lost_producers")  # Operators
 class LostProducers:
     """Repairs the logs that have `lacks_archived_producers`."""
 
-    def __init__(self, archive: Archive, files: RemoteFiles, remote: RemoteLogs) -> None:
+    def __init__(self, archive: Archive, files: SegmentObjects, archived_logs: ArchiveInterface) -> None:
         self._archive = archive
         self._files = files
-        self._remote = remote
+        self._archived_logs = archived_logs
 
     @staticmethod
-    def is_due(tier: Tier) -> bool:
+    def is_due(tiered_state: TieredReplicaState) -> bool:
         """Damaged segments are repaired first, because the producers of their batches count, too."""
-        log = tier.partition.log
+        log = tiered_state.partition.log
         return log.lacks_archived_producers and (not log.damage.ranges or log.damage.has_no_copy)
 
-    async def restore(self, tier: Tier) -> None:
+    async def restore(self, tiered_state: TieredReplicaState) -> None:
         """Make one attempt. Raises StoreError, StorageError and KafkaStorageError."""
-        partition = tier.partition
+        partition = tiered_state.partition
         log = partition.log
         changes = log.segments.changes
         end_offset = log.segments.bases[0]
-        remote = (await self._archive.topic.sync()).of(tier.name)
+        remote = (await self._archive.topic.sync()).of(tiered_state.name)
         start_offset = start_after_deletions(remote, log.epochs, start_offset=log.earliest_offset, local_start_offset=log.log_start_offset)
         partition.advance_start(start_offset)
 
         # The next attempt follows if records were deleted meanwhile, or if a segment needs a repair.
         with suppress(OffsetOutOfRange, RecordsDamaged):
-            producers = await self._producers_at(tier, end_offset)
+            producers = await self._producers_at(tiered_state, end_offset)
             snapshot = await in_slices(producers.to_snapshot())
             if snapshot is None or partition.log is not log or changes != log.segments.changes:
                 return
             if await log.restore_archived_producers(end_offset, snapshot):
                 logger.warning("%s: the producers below offset %d were read from the archive", partition.name, end_offset)
-                tier.unusable_since_ms = None
+                tiered_state.unusable_since_ms = None
                 partition.wake_everybody()
 
-    async def _producers_at(self, tier: Tier, end_offset: Offset) -> ProducerStates:
-        found, parts = await self._last_snapshot(tier, end_offset)
+    async def _producers_at(self, tiered_state: TieredReplicaState, end_offset: Offset) -> ProducerStates:
+        found, parts = await self._last_snapshot(tiered_state, end_offset)
         is_complete = found is not None
         producers = ProducerStates() if found is None else found
         for part in parts:
             try:
-                await self._replay(tier, part, producers)
+                await self._replay(tiered_state, part, producers)
             except UNUSABLE as error:
-                await self._give_up_or_raise(tier, error)
+                await self._give_up_or_raise(tiered_state, error)
                 # The part may have the marker of a transaction, which would then stay open for ever.
                 producers = ProducerStates()
                 is_complete = False
         if not is_complete:
             # Otherwise the replay would remove these transactions from the local indexes, and
             # consumers would take their archived records for committed.
-            producers.reopen(tier.partition.log.segments.aborted_between(end_offset, end_offset))
+            producers.reopen(tiered_state.partition.log.segments.aborted_between(end_offset, end_offset))
         return producers
 
-    async def _last_snapshot(self, tier: Tier, end_offset: Offset) -> tuple[ProducerStates | None, list[Part]]:
+    async def _last_snapshot(self, tiered_state: TieredReplicaState, end_offset: Offset) -> tuple[ProducerStates | None, list[Part]]:
         """Return the last usable snapshot up to an offset, and the parts between the two.
 
         The snapshot is None if the archive lacks the records before these parts.
         """
-        log = tier.partition.log
+        log = tiered_state.partition.log
         parts: list[Part] = []
         while end_offset > log.earliest_offset:
-            remote = self._archive.topic.catalog.of(tier.name)
+            remote = self._archive.topic.catalog.of(tiered_state.name)
             found = remote.part_at(end_offset - 1, log.epochs, end_offset=end_offset)
             if found is None:
-                _warn(tier, f"the archive has no segment with offset {end_offset - 1}")
+                _warn(tiered_state, f"the archive has no segment with offset {end_offset - 1}")
                 return None, parts
             if found.segment.end_offset == end_offset:
-                source = Source.of(tier.name, found.segment)
+                source = Source.of(tiered_state.name, found.segment)
                 try:
                     return await self._files.producers(source, await self._files.indexes(source)), parts
                 except UNUSABLE:
@@ -117,11 +117,11 @@ class LostProducers:
             await asyncio.sleep(0)
         return ProducerStates(), parts
 
-    async def _replay(self, tier: Tier, part: Part, producers: ProducerStates) -> None:
+    async def _replay(self, tiered_state: TieredReplicaState, part: Part, producers: ProducerStates) -> None:
         offset = part.start_offset
         while offset < part.end_offset:
-            found = await self._remote.read(
-                tier.partition,
+            found = await self._archived_logs.read(
+                tiered_state.partition,
                 offset,
                 size_bytes_max=REPLAYED_BYTES,
                 batch_bytes_max=BATCH_BYTES_MAX,
@@ -129,7 +129,7 @@ class LostProducers:
                 is_committed=False,
             )
             if not len(found.batches):
-                raise ObjectDamaged(f"the archive has no batch of {tier.name} at offset {offset}")
+                raise ObjectDamaged(f"the archive has no batch of {tiered_state.name} at offset {offset}")
             for header, batch in iterate_batches(found.batches):
                 offset = header.end_offset
                 if header.producer_id >= 0:
@@ -137,16 +137,16 @@ class LostProducers:
                     producers.update(header, base_offset=header.base_offset, now_ms=0, marker=marker)
             await asyncio.sleep(0)
 
-    async def _give_up_or_raise(self, tier: Tier, error: StoreError) -> None:
+    async def _give_up_or_raise(self, tiered_state: TieredReplicaState, error: StoreError) -> None:
         """Raise the error unless it has lasted. A lost object must not keep producers out for ever."""
         await self._archive.claim.require_archive()
         now_ms = self._archive.clock.monotonic_ms()
-        if tier.unusable_since_ms is None:
-            tier.unusable_since_ms = now_ms
-        if now_ms - tier.unusable_since_ms < PATIENCE_MS:
+        if tiered_state.unusable_since_ms is None:
+            tiered_state.unusable_since_ms = now_ms
+        if now_ms - tiered_state.unusable_since_ms < PATIENCE_MS:
             raise error
-        _warn(tier, str(error))
+        _warn(tiered_state, str(error))
 
 
-def _warn(tier: Tier, reason: str) -> None:
-    logger.warning("%s: the producers of some archived records are forgotten: %s", tier.partition.name, reason)
+def _warn(tiered_state: TieredReplicaState, reason: str) -> None:
+    logger.warning("%s: the producers of some archived records are forgotten: %s", tiered_state.partition.name, reason)

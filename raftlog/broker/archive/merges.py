@@ -14,8 +14,8 @@ from typing import Final
 
 from raftlog.broker.archive.archive import Archive
 from raftlog.broker.archive.removals import SEGMENTS_PER_STEP, Removals
-from raftlog.broker.archive.replica_state import MergeState, Tier
-from raftlog.broker.archive.segment_objects import RemoteFiles, Source
+from raftlog.broker.archive.replica_state import MergeState, TieredReplicaState
+from raftlog.broker.archive.segment_objects import SegmentObjects, Source
 from raftlog.core.archive import records
 from raftlog.core.archive.merging import Limits, Step, merged_segment, next_step
 from raftlog.core.archive.objects import BLOCK_BYTES, LOG, Indexes, key_of
@@ -23,7 +23,7 @@ from raftlog.core.archive.segments import RemoteSegment, SegmentState
 from raftlog.environment import Buffer
 from raftlog.errors import ObjectDamaged, ObjectMissing
 from raftlog.slices import in_slices, others_run
-from raftlog.storage.reads.upload_ranges import Extract, Joined
+from raftlog.storage.reads.upload_ranges import MergedSegment, UploadRange
 
 GRACE_INTERVALS: Final = 3
 READS_AT_ONCE: Final = 4  # Small segments. Each takes three requests.
@@ -32,96 +32,96 @@ READS_AT_ONCE: Final = 4  # Small segments. Each takes three requests.
 class Merges:
     """A broker merges one run of segments at a time."""
 
-    def __init__(self, archive: Archive, files: RemoteFiles, removals: Removals) -> None:
+    def __init__(self, archive: Archive, files: SegmentObjects, removals: Removals) -> None:
         self._archive = archive
         self._files = files
         self._removals = removals
         self._turn = asyncio.Lock()
         self._searching = asyncio.Lock()
 
-    def is_due(self, tier: Tier) -> bool:
+    def is_due(self, tiered_state: TieredReplicaState) -> bool:
         """Return True if `step` may have something to do."""
-        state = self._state_of(tier)
+        state = self._state_of(tiered_state)
         if state is None:
             return False
         if state.written is not None:
             return state.grace_end_ms <= self._archive.clock.monotonic_ms()
-        return state.searched != self._basis(tier)
+        return state.searched != self._basis(tiered_state)
 
-    def _state_of(self, tier: Tier) -> MergeState | None:
+    def _state_of(self, tiered_state: TieredReplicaState) -> MergeState | None:
         """Return None unless this broker leads the partition, and may merge its segments.
 
         Brokers of earlier releases do not expect that segments are replaced. Merging came with
         the moments, so it waits until all brokers record those.
         """
-        leading, config = tier.partition.leading, tier.partition.log.config
+        leading, config = tiered_state.partition.leading, tiered_state.partition.log.config
         is_uploaded = config.remote_storage_enable and not config.remote_log_copy_disable
         may_merge = self._archive.history.is_on and not self._archive.settings.archive_read_only
         if leading is None or not is_uploaded or not may_merge:
-            tier.merging = None
-        elif tier.merging is None or tier.merging.leading is not leading:
-            tier.merging = MergeState(leading)
-        return tier.merging
+            tiered_state.merging = None
+        elif tiered_state.merging is None or tiered_state.merging.leading is not leading:
+            tiered_state.merging = MergeState(leading)
+        return tiered_state.merging
 
-    def _limits(self, tier: Tier) -> Limits:
+    def _limits(self, tiered_state: TieredReplicaState) -> Limits:
         interval_ms = self._archive.settings.archive_interval_ms
-        return Limits.of(tier.partition.log.config, interval_ms=interval_ms)
+        return Limits.of(tiered_state.partition.log.config, interval_ms=interval_ms)
 
-    def _basis(self, tier: Tier) -> tuple[object, ...]:
+    def _basis(self, tiered_state: TieredReplicaState) -> tuple[object, ...]:
         """Return a value that changes whenever a search might find something new."""
-        remote = self._archive.topic.catalog.of(tier.name)
-        return len(remote.finished), remote.removal_count, tier.partition.log.config
+        remote = self._archive.topic.catalog.of(tiered_state.name)
+        return len(remote.finished), remote.removal_count, tiered_state.partition.log.config
 
-    async def step(self, tier: Tier) -> None:
+    async def step(self, tiered_state: TieredReplicaState) -> None:
         """Merge one run, begin the grace time of its sources, or delete them. Raises StoreError.
 
         Call it only if `is_due`, which is what waits for the end of the grace time.
         """
-        archive, state = self._archive, self._state_of(tier)
+        archive, state = self._archive, self._state_of(tiered_state)
         if state is None:
             return
-        basis = self._basis(tier)
-        step = await self._search(tier, state)
+        basis = self._basis(tiered_state)
+        step = await self._search(tiered_state, state)
         if not step.sources:
             state.searched, state.written = basis, None
         elif step.merged is None:
             state.written = None
             async with self._turn:
-                await self._merge(tier, state, step.sources)
+                await self._merge(tiered_state, state, step.sources)
         elif state.written != step.merged:
             grace_ms = GRACE_INTERVALS * archive.settings.archive_interval_ms
             state.written = step.merged
             state.grace_end_ms = archive.clock.monotonic_ms() + grace_ms
         else:
             async with self._turn:
-                await self._delete_sources(tier, state, step.merged, step.sources)
+                await self._delete_sources(tiered_state, state, step.merged, step.sources)
 
-    async def _search(self, tier: Tier, state: MergeState) -> Step:
+    async def _search(self, tiered_state: TieredReplicaState, state: MergeState) -> Step:
         archive = self._archive
-        limits = self._limits(tier)
+        limits = self._limits(tiered_state)
         if limits != state.limits:
             state.limits, state.settled_offset = limits, 0
         search = next_step(
-            archive.topic.catalog.of(tier.name),
+            archive.topic.catalog.of(tiered_state.name),
             limits,
             offset=state.settled_offset,
-            is_usable=lambda segment: self._is_usable(tier, state, segment),
+            is_usable=lambda segment: self._is_usable(tiered_state, state, segment),
         )
         # After a start all partitions are due at once. Their slices must not add up in one turn.
         async with self._searching:
             await others_run()
             step = await in_slices(search)
         # Until then, a new leader takes the last segments of its predecessor for unusable.
-        if tier.partition.high_watermark >= state.leading.epoch_start_offset:
+        if tiered_state.partition.high_watermark >= state.leading.epoch_start_offset:
             state.settled_offset = step.settled_offset
         return step
 
-    def _is_usable(self, tier: Tier, state: MergeState, segment: RemoteSegment) -> bool:
+    def _is_usable(self, tiered_state: TieredReplicaState, state: MergeState, segment: RemoteSegment) -> bool:
         """Return True if a segment has committed records of this leader's log, and is not being deleted."""
-        partition, remote = tier.partition, self._archive.topic.catalog.of(tier.name)
+        partition, remote = tiered_state.partition, self._archive.topic.catalog.of(tiered_state.name)
         last_offset = segment.end_offset - 1
         return (
-            self._state_of(tier) is state
+            self._state_of(tiered_state) is state
             and segment.id not in state.unreadable
             and remote.state_of(segment.id) is SegmentState.COPY_FINISHED
             and not remote.is_marked(segment)
@@ -131,26 +131,26 @@ class Merges:
 
     # --- Merging ---
 
-    async def _merge(self, tier: Tier, state: MergeState, sources: Sequence[RemoteSegment]) -> None:
+    async def _merge(self, tiered_state: TieredReplicaState, state: MergeState, sources: Sequence[RemoteSegment]) -> None:
         archive = self._archive
         await archive.claim.confirm()
         with archive.pace.uploading():
-            joined = await self._join(tier, state, sources)
+            joined = await self._join(tiered_state, state, sources)
             await archive.topic.sync()
-            if joined is None or not all(self._is_usable(tier, state, each) for each in sources):
+            if joined is None or not all(self._is_usable(tiered_state, state, each) for each in sources):
                 return
-            segment = merged_segment(sources, chance=archive.random.randbytes(16))
+            segment = merged_segment(sources, random_bytes=archive.random.randbytes(16))
             state.uploading_id = segment.id
             try:
-                await self._upload(tier, joined.described(segment), joined.chunks)
+                await self._upload(tiered_state, joined.described(segment), joined.chunks)
             finally:
                 state.uploading_id = None  # After a failure, it is deleted like any unfinished one.
 
-    async def _join(self, tier: Tier, state: MergeState, sources: Sequence[RemoteSegment]) -> Joined | None:
+    async def _join(self, tiered_state: TieredReplicaState, state: MergeState, sources: Sequence[RemoteSegment]) -> MergedSegment | None:
         """Read the sources. Return None if one is damaged: it is then left out of all runs."""
-        joined = Joined(sources[0].start_offset)
+        joined = MergedSegment(sources[0].start_offset)
         for start in range(0, len(sources), READS_AT_ONCE):
-            some = [Source.of(tier.name, each) for each in sources[start : start + READS_AT_ONCE]]
+            some = [Source.of(tiered_state.name, each) for each in sources[start : start + READS_AT_ONCE]]
             results = await asyncio.gather(*map(self._read, some), return_exceptions=True)
             for source, result in zip(some, results, strict=True):
                 try:
@@ -169,8 +169,8 @@ class Merges:
         indexes = await self._files.indexes(source)
         return indexes, [block async for block in self._files.uncached_blocks(source)]
 
-    async def _upload(self, tier: Tier, found: Extract, chunks: Sequence[Buffer]) -> None:
-        archive, name, segment = self._archive, tier.name, found.segment
+    async def _upload(self, tiered_state: TieredReplicaState, found: UploadRange, chunks: Sequence[Buffer]) -> None:
+        archive, name, segment = self._archive, tiered_state.name, found.segment
         node_id, key = archive.settings.node_id, key_of(name, segment)
         has_aborted = len(found.indexes.aborted) > 0
         added = records.added(name, segment, broker_id=node_id, has_aborted=has_aborted)
@@ -189,7 +189,9 @@ class Merges:
 
     # --- Deleting ---
 
-    async def _delete_sources(self, tier: Tier, state: MergeState, merged: RemoteSegment, sources: Sequence[RemoteSegment]) -> None:
+    async def _delete_sources(
+        self, tiered_state: TieredReplicaState, state: MergeState, merged: RemoteSegment, sources: Sequence[RemoteSegment]
+    ) -> None:
         """Read the merged segment back, and then delete its sources in the order of their offsets.
 
         Kafka looks for an offset only in the last segment that begins at or before it. In another
@@ -198,18 +200,18 @@ class Merges:
         archive = self._archive
 
         def is_allowed() -> bool:
-            return self._is_usable(tier, state, merged)
+            return self._is_usable(tiered_state, state, merged)
 
         await archive.claim.confirm()
-        if not await self._is_whole(Source.of(tier.name, merged)):
-            await self._give_up(tier, state, merged, sources)
+        if not await self._is_whole(Source.of(tiered_state.name, merged)):
+            await self._give_up(tiered_state, state, merged, sources)
             return
         for start in range(0, len(sources), SEGMENTS_PER_STEP):
             await archive.topic.sync()
             if not is_allowed():
                 break
             some = sources[start : start + SEGMENTS_PER_STEP]
-            await self._removals.remove(tier.name, some, is_allowed=is_allowed)
+            await self._removals.remove(tiered_state.name, some, is_allowed=is_allowed)
         state.written = None
 
     async def _is_whole(self, source: Source) -> bool:
@@ -222,11 +224,11 @@ class Merges:
         await self._archive.claim.require_archive()
         return False
 
-    async def _give_up(self, tier: Tier, state: MergeState, merged: RemoteSegment, sources: Sequence[RemoteSegment]) -> None:
+    async def _give_up(self, tiered_state: TieredReplicaState, state: MergeState, merged: RemoteSegment, sources: Sequence[RemoteSegment]) -> None:
         """Keep the sources of a damaged merged segment. It goes if they still have all its records."""
         state.written = None
         if sum(source.size_bytes for source in sources) == merged.size_bytes:
-            await self._removals.mark(tier.name, [merged])
+            await self._removals.mark(tiered_state.name, [merged])
         else:
             state.unreadable.add(merged.id)
 

@@ -20,7 +20,7 @@ from raftlog.broker.cluster.metadata import MetadataFollower
 from raftlog.broker.replication.partitions.reads import EARLIEST_TIMESTAMP_MS, LATEST_TIMESTAMP_MS
 from raftlog.core.archive import records
 from raftlog.core.archive.catalog import Catalog, Position
-from raftlog.core.archive.segments import RemoteName
+from raftlog.core.archive.segments import ArchiveName
 from raftlog.core.metadata.entities import Topic
 from raftlog.environment import Clock
 from raftlog.errors import ErrorCode, RaftlogError, StoreError, error_for
@@ -83,7 +83,7 @@ class MetadataTopic:
             finally:
                 asked.set_result(problem or None)
 
-    async def append(self, name: RemoteName, news: Sequence[records.RemoteRecord]) -> Catalog:
+    async def append(self, name: ArchiveName, news: Sequence[records.RemoteRecord]) -> Catalog:
         """Commit records about one partition, and return the catalog with them. Raises StoreError; then they may still be committed."""
         now_ms = self._clock.wall_ms()
         batch = encode_batch([Record(number, now_ms, None, records.encode(record)) for number, record in enumerate(news)])

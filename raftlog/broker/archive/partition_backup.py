@@ -25,17 +25,17 @@ from typing import Final, NamedTuple
 
 from raftlog.broker.archive.archive import Archive
 from raftlog.broker.archive.checks import require_all
-from raftlog.broker.archive.partition_progress import Led, Mode
+from raftlog.broker.archive.partition_progress import Mode, PartitionProgress
 from raftlog.broker.archive.schemas import SchemasFirst
 from raftlog.broker.archive.uploads import DUE_SHARE
-from raftlog.core.archive.backups import HEAD, Head, Listing, Piece, Stamp, Stray, copy_key, head_stamps, unmerged_count
+from raftlog.core.archive.backups import HEAD, Head, Listing, Piece, Stamp, Stray, backup_key, head_stamps, unmerged_count
 from raftlog.core.archive.objects import LOG
 from raftlog.core.archive.owners import Link
 from raftlog.core.log.producers import ProducerStates
 from raftlog.errors import ObjectDamaged, ObjectMissing, StoreError
 from raftlog.ids import INTERNAL_TOPICS, Offset
-from raftlog.storage.archive.archived_backups import get_head, list_copy
-from raftlog.storage.reads.upload_ranges import Extract, RangeChanged, content_of, extract
+from raftlog.storage.archive.archived_backups import get_head, list_backup
+from raftlog.storage.reads.upload_ranges import RangeChanged, UploadRange, content_of, upload_range
 
 SMALL_BYTES: Final = 4 * 2**20  # Many pieces up to this size are uploaded at the same time.
 COMPACTED_BYTES: Final = 16 * 2**20  # A piece is read again if compaction changes it during its upload.
@@ -58,7 +58,7 @@ class _Next(NamedTuple):
     """A range that was read, and what its draft is like with it. After a failure the same objects are written again."""
 
     stamp: Stamp
-    found: Extract | None  # None if the range has no batch.
+    found: UploadRange | None  # None if the range has no batch.
     end_offset: Offset
     needed_end: Offset
     purge_count: int | None
@@ -79,11 +79,11 @@ class _Draft:
     next: _Next | None = None
 
 
-class Copy:
+class PartitionBackup:
     """The copy of a partition, for one leader epoch. The coroutines raise StoreError, KafkaStorageError and CorruptMessage."""
 
-    def __init__(self, archive: Archive, led: Led, schemas: SchemasFirst) -> None:
-        self.led = led
+    def __init__(self, archive: Archive, progress: PartitionProgress, schemas: SchemasFirst) -> None:
+        self.progress = progress
         self.is_urgent = False  # New records do not wait for the interval.
         self._archive = archive
         self._schemas = schemas
@@ -92,7 +92,7 @@ class Copy:
 
     def _forget(self) -> None:
         """Forget what the store has, so that the next step looks again."""
-        self.led.head = None
+        self.progress.head = None
         self.strays: tuple[Stray, ...] = ()
         self._generation = 0
         self._newest: Stamp | None = None  # The newest head, even if it is of no use.
@@ -116,15 +116,15 @@ class Copy:
             return True
         if self._is_sweep_due() or self._is_removal_due():
             return True
-        if self.led.mode is not Mode.COPIED:
+        if self.progress.mode is not Mode.COPIED:
             return False
         draft = self._draft
-        return self._is_write_due() if draft is None else not self.led.partition.high_watermark <= draft.end_offset < draft.needed_end
+        return self._is_write_due() if draft is None else not self.progress.partition.high_watermark <= draft.end_offset < draft.needed_end
 
     def reaches(self, offset: Offset) -> bool:
         """Return True if the copy has all local records below an offset."""
         is_usable = self._generation == self._archive.claim.generation and not self._is_damaged
-        return offset <= max(self.led.partition.log.log_start_offset, self.led.copied_end if is_usable else 0)
+        return offset <= max(self.progress.partition.log.log_start_offset, self.progress.copied_end if is_usable else 0)
 
     @property
     def newest_stamp(self) -> Stamp | None:
@@ -133,7 +133,7 @@ class Copy:
 
     def unrecorded_head_ms(self) -> int:
         """Return for how long the newest head has been waiting for a moment. The older heads stay until one has it."""
-        recorded = self.led.recorded
+        recorded = self.progress.recorded
         if not self._generation or self._newest == (None if recorded is None else recorded.head):
             return 0
         return max(1, self._archive.clock.monotonic_ms() - self._written_ms)
@@ -141,7 +141,7 @@ class Copy:
     @property
     def is_large(self) -> bool:
         """True if the next piece is large."""
-        return self._draft is not None and self.led.bytes_from(self._draft.end_offset) > SMALL_BYTES
+        return self._draft is not None and self.progress.bytes_from(self._draft.end_offset) > SMALL_BYTES
 
     @property
     def keeps_tombstones(self) -> bool:
@@ -152,24 +152,24 @@ class Copy:
         return archive.clock.monotonic_ms() - draft.advanced_ms < RENEWAL_INTERVALS * archive.settings.archive_interval_ms
 
     def _is_write_due(self) -> bool:
-        led, head, clock = self.led, self.led.head, self._archive.clock
+        progress, head, clock = self.progress, self.progress.head, self._archive.clock
         due_ms = self._archive.settings.archive_interval_ms * DUE_SHARE
         if head is None and self._newest is not None:
             return True
-        if head is not None and led.has_schemas and head.stamp.leader_epoch != led.leading.leader_epoch:
+        if head is not None and progress.has_schemas and head.stamp.leader_epoch != progress.leading.leader_epoch:
             return True  # Other uploads wait for a head of this leader.
-        if (end_offset := led.copied_end) < led.partition.high_watermark:
-            since_ms = led.committed.since_ms(end_offset)
+        if (end_offset := progress.copied_end) < progress.partition.high_watermark:
+            since_ms = progress.committed.since_ms(end_offset)
             if since_ms is None or self._archive.is_ordered(since_ms):
                 return True
-            return self.is_urgent or not 0 <= clock.wall_ms() - since_ms < due_ms or led.bytes_from(end_offset) >= PIECE_BYTES
+            return self.is_urgent or not 0 <= clock.wall_ms() - since_ms < due_ms or progress.bytes_from(end_offset) >= PIECE_BYTES
         if head is None or clock.monotonic_ms() - self._written_ms < due_ms:
             return False
-        return head.start_offset < led.partition.log.log_start_offset or self._is_outdated(head) or self._kept_strays() != self.strays
+        return head.start_offset < progress.partition.log.log_start_offset or self._is_outdated(head) or self._kept_strays() != self.strays
 
     def _is_outdated(self, head: Head) -> bool:
         """Return True if the copy has records that the log no longer has: many, or for a long time."""
-        log, archive = self.led.partition.log, self._archive
+        log, archive = self.progress.partition.log, self._archive
         log_bytes = log.segments.size_bytes
         if head.start_offset < log.log_start_offset:  # The next head drops some pieces anyway.
             return sum(piece.size_bytes for piece in head.pieces if piece.end_offset > log.log_start_offset) > 2 * log_bytes
@@ -187,45 +187,45 @@ class Copy:
 
     def _is_sweep_due(self) -> bool:
         """Schemas are checked regularly even if they do not change, because other uploads wait while their copy is damaged."""
-        led = self.led
-        if self._sweep is None and led.head is not None:
-            first = self._archive.history.first_needed_head(led.name, led.head.stamp)
-            if led.has_schemas or first not in (None, self._swept):
+        progress = self.progress
+        if self._sweep is None and progress.head is not None:
+            first = self._archive.history.first_needed_head(progress.name, progress.head.stamp)
+            if progress.has_schemas or first not in (None, self._swept):
                 self._sweep = (first or NO_STAMP, self._grace_end_ms())
-        return self._sweep is not None and self._sweep[1] <= self._archive.clock.monotonic_ms() and self.led.is_sure
+        return self._sweep is not None and self._sweep[1] <= self._archive.clock.monotonic_ms() and self.progress.is_sure
 
     def _is_removal_due(self) -> bool:
         """Return True if the partition has been excluded for the grace time, or if its remote segments have had the records so long."""
-        led = self.led
-        if led.head is not None:
-            self._removal_end = led.copied_end
+        progress = self.progress
+        if progress.head is not None:
+            self._removal_end = progress.copied_end
         elif self._removal_ms is None:  # Older heads may be of use, and their ends are unknown.
-            self._removal_end = led.partition.last_stable_offset
-        is_kept = bool(self._kept_strays()) or self._archive.history.needs_copy(led.name, self._newest)
+            self._removal_end = progress.partition.last_stable_offset
+        is_kept = bool(self._kept_strays()) or self._archive.history.needs_backup(progress.name, self._newest)
         if not self._has_objects or is_kept or not self._is_replaced(self._removal_end):
             self._removal_ms = None
             return False
         if self._removal_ms is None:
             self._removal_ms, self._checked_end = self._grace_end_ms(), 0
-        return self._removal_ms <= self._archive.clock.monotonic_ms() and led.is_sure
+        return self._removal_ms <= self._archive.clock.monotonic_ms() and progress.is_sure
 
     def _is_replaced(self, end_offset: Offset) -> bool:
         """Return True if a copy that ends at this offset may be deleted."""
-        led, tier = self.led, self.led.tier
-        if led.mode is not Mode.TIERED:
-            return led.mode is Mode.EXCLUDED
-        return tier is not None and tier.is_current(self._archive.topic.catalog) and led.tiered_end() >= end_offset
+        progress, tiered_state = self.progress, self.progress.tiered_state
+        if progress.mode is not Mode.TIERED:
+            return progress.mode is Mode.EXCLUDED
+        return tiered_state is not None and tiered_state.is_current(self._archive.topic.catalog) and progress.tiered_end() >= end_offset
 
     def _needs_check(self) -> bool:
         """Return True if the store has not yet shown all remote segments that replace the copy."""
-        return self.led.mode is Mode.TIERED and self._checked_end < self._removal_end
+        return self.progress.mode is Mode.TIERED and self._checked_end < self._removal_end
 
     # --- The steps ---
 
     async def check(self) -> None:
         """Make sure that the store still has the copy. Otherwise it counts for nothing until the next step has looked again."""
-        if (head := self.led.head) is not None:
-            listing = await list_copy(self._archive.store, self.led.name)
+        if (head := self.progress.head) is not None:
+            listing = await list_backup(self._archive.store, self.progress.name)
             self._is_damaged |= (head.stamp, HEAD) not in listing or head.missing(listing) is not None
 
     async def step(self, *, may_be_large: bool) -> bool:
@@ -240,7 +240,7 @@ class Copy:
             await self._delete_needless()
         if not self._generation:
             return True
-        if not self.led.is_current or self.led.mode is not Mode.COPIED:
+        if not self.progress.is_current or self.progress.mode is not Mode.COPIED:
             self._draft = None
             return False
         if self._draft is None:
@@ -257,47 +257,49 @@ class Copy:
 
     async def _load(self, link: Link) -> None:
         """Find out what the store has, and whether this log can continue it."""
-        archive, led, generation = self._archive, self.led, link.generation
+        archive, progress, generation = self._archive, self.progress, link.generation
         self._forget()
-        listing = await list_copy(archive.store, led.name)
+        listing = await list_backup(archive.store, progress.name)
         stamps = head_stamps(listing)
-        if stamps and stamps[0][:2] > (generation, led.leading.leader_epoch):
-            raise Superseded(f"a later leader has written {copy_key(led.name, stamps[0])}{HEAD}")
+        if stamps and stamps[0][:2] > (generation, progress.leading.leader_epoch):
+            raise Superseded(f"a later leader has written {backup_key(progress.name, stamps[0])}{HEAD}")
         head = await self._newest_head(stamps)
         if head is None and (await archive.claim.confirm()).generation != generation:  # A drive that is not mounted looks empty.
             return
         self._counter = max([self._counter, *(stamp.counter for stamp, _ in listing)])
         self._generation, self._newest, self._has_objects = generation, stamps[0] if stamps else None, bool(listing)
-        if head is not None and led.is_current:
+        if head is not None and progress.is_current:
             self._adopt(head, listing, is_foreign=head.stamp.generation < link.taken_generation)
 
     async def _newest_head(self, stamps: list[Stamp]) -> Head | None:
         if not stamps:
             return None
         with suppress(ObjectDamaged):  # It may have been damaged on its way.
-            return await get_head(self._archive.store, self.led.name, stamps[0])
+            return await get_head(self._archive.store, self.progress.name, stamps[0])
         try:
-            return await get_head(self._archive.store, self.led.name, stamps[0])
+            return await get_head(self._archive.store, self.progress.name, stamps[0])
         except ObjectDamaged as error:
-            logger.warning("copying %s to the archive again: %s", self.led.name, error)
+            logger.warning("copying %s to the archive again: %s", self.progress.name, error)
             return None
 
     def _adopt(self, head: Head, listing: Listing, *, is_foreign: bool) -> None:
         """The head of an earlier owner is never continued. Its epochs may mean other records, or a restore may have found it damaged."""
-        led, log = self.led, self.led.partition.log
+        progress, log = self.progress, self.progress.partition.log
         self.strays = head.strays
-        if led.name.topic in INTERNAL_TOPICS and head.stamp.generation != self._generation:
+        if progress.name.topic in INTERNAL_TOPICS and head.stamp.generation != self._generation:
             return  # A restore creates these logs itself.
         if is_foreign or not head.is_part_of(log.epochs, start_offset=log.log_start_offset, end_offset=log.log_end_offset):
             if head.pieces:
                 self.strays = (*head.strays, Stray(self._archive.clock.wall_ms(), head.pieces))[-STRAYS_MAX:]
                 logger.warning(
                     "the archive has records of %s that the log may have lost. The pieces up to %s stay for archive.deleted.topics.retention.ms",
-                    led.name,
-                    copy_key(led.name, head.pieces[-1].stamp) + LOG,
+                    progress.name,
+                    backup_key(progress.name, head.pieces[-1].stamp) + LOG,
                 )
         elif (piece := head.missing(listing)) is not None:
-            logger.warning("copying %s to the archive again: %s is missing or incomplete", led.name, copy_key(led.name, piece.stamp) + LOG)
+            logger.warning(
+                "copying %s to the archive again: %s is missing or incomplete", progress.name, backup_key(progress.name, piece.stamp) + LOG
+            )
         elif head.stamp.generation == self._generation and head.start_offset <= log.log_start_offset:  # A former leader may have had less on disk.
             self._changes, named = log.segments.changes, set(head.named())
             self._accept(head)
@@ -307,11 +309,11 @@ class Copy:
             self._needed_end = head.end_offset  # A new leader's high watermark may be lower.
 
     def _accept(self, head: Head) -> None:
-        self.led.head, self.strays, self._size_bytes = head, head.strays, head.size_bytes
+        self.progress.head, self.strays, self._size_bytes = head, head.strays, head.size_bytes
         self._newest, self._has_objects, self._written_ms = head.stamp, True, self._archive.clock.monotonic_ms()
 
     def _plan(self) -> _Draft:
-        head = self.led.head
+        head = self.progress.head
         self.is_urgent = False
         if head is None or self._is_outdated(head) or not (count := unmerged_count(head.pieces, size_bytes_max=PIECE_BYTES)):
             return self._renewal()
@@ -326,21 +328,21 @@ class Copy:
 
     def _renewal(self) -> _Draft:
         """A first copy gets a head after each piece. A later one gets its head when it is no worse than the former."""
-        head, partition = self.led.head, self.led.partition
+        head, partition = self.progress.head, self.progress.partition
         needed_end = head.end_offset if head is not None else 0 if self._newest is None else max(self._needed_end, partition.high_watermark)
         now_ms = self._archive.clock.monotonic_ms()
         return _Draft(pieces=[], end_offset=0, needed_end=needed_end, purge_count=None, renewed_ms=0, is_renewal=True, advanced_ms=now_ms)
 
     def _stamp(self) -> Stamp:
         self._counter = max(self._counter + 1, self._archive.clock.wall_ms())  # A write of a process that has died may still arrive.
-        return Stamp(self._generation, self.led.leading.leader_epoch, self._counter)
+        return Stamp(self._generation, self.progress.leading.leader_epoch, self._counter)
 
     async def _continue(self, draft: _Draft, *, may_be_large: bool) -> bool:
         """Add a piece to the draft, and write its head if it is complete."""
-        led, log = self.led, self.led.partition.log
+        progress, log = self.progress, self.progress.partition.log
 
         def is_valid() -> bool:
-            return led.is_current and led.mode is Mode.COPIED and led.partition.log is log and not log.segments.is_abandoned
+            return progress.is_current and progress.mode is Mode.COPIED and progress.partition.log is log and not log.segments.is_abandoned
 
         log.keeps_tombstones = self.keeps_tombstones
         if draft.next is None:
@@ -351,17 +353,17 @@ class Copy:
                 return True
         stamp, found, end_offset, needed_end, purge_count, is_cut = draft.next
         if found is not None:
-            if not led.has_schemas and led.name.topic not in INTERNAL_TOPICS:
+            if not progress.has_schemas and progress.name.topic not in INTERNAL_TOPICS:
                 await self._schemas.wait()
             self._has_objects = True  # Even if no head follows.
             await self._archive.put_segment(
-                copy_key(led.name, stamp), led.name, found, content_of(log, found, is_valid=is_valid, pause=self._archive.pace.pause)
+                backup_key(progress.name, stamp), progress.name, found, content_of(log, found, is_valid=is_valid, pause=self._archive.pace.pause)
             )
             draft.pieces.append(Piece(stamp, found.segment.start_offset, found.segment.end_offset, found.segment.size_bytes))
         draft.end_offset, draft.needed_end, draft.purge_count, draft.next = end_offset, needed_end, purge_count, None
         draft.advanced_ms = self._archive.clock.monotonic_ms()
         if end_offset < needed_end:
-            return end_offset < led.partition.high_watermark
+            return end_offset < progress.partition.high_watermark
         if is_valid():
             await self._write_head(draft)
         self.is_urgent |= is_cut
@@ -369,16 +371,16 @@ class Copy:
 
     async def _read(self, draft: _Draft, size_bytes_max: int, is_valid: Callable[[], bool]) -> _Next | None:
         """Read the next range of a draft. Return None if it does not fit the earlier pieces."""
-        archive, led, partition, log = self._archive, self.led, self.led.partition, self.led.partition.log
+        archive, progress, partition, log = self._archive, self.progress, self.progress.partition, self.progress.partition.log
         if draft.end_offset <= log.log_start_offset or not draft.pieces:
             draft.pieces, draft.end_offset, draft.purge_count = [], log.log_start_offset, log.purge_count
             draft.renewed_ms, self._changes = archive.clock.wall_ms(), log.segments.changes
-        led.note_time()
+        progress.note_time()
         start_offset, changes, purge_count = draft.end_offset, log.segments.changes, log.purge_count
         target = max(start_offset, partition.high_watermark)
         if log.flusher.synced_offset < target:
             await log.sync_later()  # Otherwise the archive could have records that a power loss takes from all replicas.
-        found = await extract(
+        found = await upload_range(
             log,
             ProducerStates(),
             start_offset=start_offset,
@@ -395,45 +397,45 @@ class Copy:
             if draft.purge_count != log.purge_count:
                 return None
             # A former leader may have compacted up to the start of this leader epoch.
-            needed_end = max(needed_end, led.leading.epoch_start_offset, target if changes == log.segments.changes else partition.high_watermark)
-        is_untouched = not is_cut and target >= led.leading.epoch_start_offset  # No compaction had reached beyond the range when it was chosen.
+            needed_end = max(needed_end, progress.leading.epoch_start_offset, target if changes == log.segments.changes else partition.high_watermark)
+        is_untouched = not is_cut and target >= progress.leading.epoch_start_offset  # No compaction had reached beyond the range when it was chosen.
         return _Next(self._stamp(), found, end_offset, needed_end, purge_count if is_untouched else draft.purge_count, is_cut)
 
     async def _write_head(self, draft: _Draft) -> None:
-        archive, led, start_offset = self._archive, self.led, min(self.led.partition.log.log_start_offset, draft.end_offset)
+        archive, progress, start_offset = self._archive, self.progress, min(self.progress.partition.log.log_start_offset, draft.end_offset)
         head = Head(
             stamp=self._stamp(),
             start_offset=start_offset,
             end_offset=draft.end_offset,
-            epochs=tuple(entry for entry in led.partition.log.epochs.entries() if entry[1] < draft.end_offset),
+            epochs=tuple(entry for entry in progress.partition.log.epochs.entries() if entry[1] < draft.end_offset),
             pieces=tuple(piece for piece in draft.pieces if piece.end_offset > start_offset),
-            complete_ms=led.complete_ms(draft.end_offset),
+            complete_ms=progress.complete_ms(draft.end_offset),
             cut_ms=archive.clock.wall_ms(),
             renewed_ms=draft.renewed_ms,
             strays=self._kept_strays(),
         )
-        await archive.put_checked(copy_key(led.name, head.stamp) + HEAD, head.encode())
+        await archive.put_checked(backup_key(progress.name, head.stamp) + HEAD, head.encode())
         self._draft, self._purge_count = None, draft.purge_count
         self._accept(head)
 
     async def _check_segments(self) -> None:
         """Look in the store for the next remote segments that replace the copy. If the catalog has a gap, the grace time begins again."""
-        archive, led, log = self._archive, self.led, self.led.partition.log
-        remote = (await archive.topic.sync()).of(led.name)
-        self._checked_end = max(self._checked_end, log.earliest_offset, 0 if led.head is None else led.head.start_offset)
+        archive, progress, log = self._archive, self.progress, self.progress.partition.log
+        remote = (await archive.topic.sync()).of(progress.name)
+        self._checked_end = max(self._checked_end, log.earliest_offset, 0 if progress.head is None else progress.head.start_offset)
         for _ in range(CHECKS_PER_STEP):
             if not self._needs_check():
                 return
-            if (part := remote.part_at(self._checked_end, log.epochs, end_offset=led.partition.high_watermark, is_whole=True)) is None:
+            if (part := remote.part_at(self._checked_end, log.epochs, end_offset=progress.partition.high_watermark, is_whole=True)) is None:
                 self._removal_ms = None
                 return
-            await require_all(archive, led.name, [part.segment])
+            await require_all(archive, progress.name, [part.segment])
             self._checked_end = part.end_offset
 
     async def _delete_needless(self) -> None:
         """Check that the copy is whole, and delete old objects, or all if the copy is no longer needed."""
-        archive, led, head = self._archive, self.led, self.led.head
-        listing = await list_copy(archive.store, led.name)
+        archive, progress, head = self._archive, self.progress, self.progress.head
+        listing = await list_backup(archive.store, progress.name)
         if next(iter(head_stamps(listing)), None) != self._newest or (head is not None and head.missing(listing) is not None):
             self._forget()
         elif self._is_removal_due() and not self._needs_check():
@@ -450,7 +452,7 @@ class Copy:
     async def _named_by(self, first: Stamp, newest: Head) -> set[Stamp] | None:
         """Return the objects that two heads need. Those between them need no other older ones. Return None if the first can't be read."""
         try:
-            oldest = newest if first == newest.stamp else await get_head(self._archive.store, self.led.name, first)
+            oldest = newest if first == newest.stamp else await get_head(self._archive.store, self.progress.name, first)
         except (ObjectDamaged, ObjectMissing):
             return None  # A restore finds its pieces without it, so they all stay.
         return {*oldest.named(), *newest.named()}
@@ -459,8 +461,8 @@ class Copy:
         """The heads go first, so that each head that is left has its pieces."""
         archive = self._archive
         for is_head in (True, False):
-            keys = [copy_key(self.led.name, stamp) + suffix for stamp, suffix in sorted(objects) if (suffix == HEAD) is is_head]
+            keys = [backup_key(self.progress.name, stamp) + suffix for stamp, suffix in sorted(objects) if (suffix == HEAD) is is_head]
             for start in range(0, len(keys), KEYS_PER_STEP):
-                if (await archive.claim.confirm()).generation != generation or not self.led.is_sure or not is_allowed():
+                if (await archive.claim.confirm()).generation != generation or not self.progress.is_sure or not is_allowed():
                     return
                 await archive.store.delete(keys[start : start + KEYS_PER_STEP])

@@ -11,7 +11,7 @@ from functools import lru_cache
 from typing import NamedTuple
 
 from raftlog.broker.archive.archive import Archive
-from raftlog.broker.archive.replica_state import Tier, remote_name
+from raftlog.broker.archive.replica_state import TieredReplicaState, archive_name
 from raftlog.broker.replication.partitions.partition import Partition
 from raftlog.broker.replication.replicas import ReplicaManager
 from raftlog.config.node import Settings
@@ -50,14 +50,22 @@ def _with_literals(patterns: tuple[str, ...]) -> list[tuple[str, str]]:
     return [(max(re.split("[*?]", pattern.partition("[")[0]), key=len), pattern) for pattern in patterns]
 
 
-class Led:
+class PartitionProgress:
     """A partition in one leader epoch. `assumed_ms` is the wall time since when the records from before are taken to have waited."""
 
-    def __init__(self, archive: Archive, replicas: ReplicaManager, tiers: Mapping[Partition, Tier], partition: Partition, *, assumed_ms: int) -> None:
+    def __init__(
+        self,
+        archive: Archive,
+        replicas: ReplicaManager,
+        tiered_states: Mapping[Partition, TieredReplicaState],
+        partition: Partition,
+        *,
+        assumed_ms: int,
+    ) -> None:
         assert partition.leading is not None
         self.partition = partition
         self.leading = partition.leading
-        self.name = remote_name(partition)
+        self.name = archive_name(partition)
         self.head: Head | None = None  # The head of its copy, if the copy is whole and part of this log.
         self.reported_start: Offset = 0  # A restore knows that the records below it were deleted.
         self.recorded: Recorded | None = None  # None until a moment has this leader's cut.
@@ -65,7 +73,7 @@ class Led:
         self.committed = Waiting(None)
         self._archive = archive
         self._replicas = replicas
-        self._tiers = tiers
+        self._tiered_states = tiered_states
         self._assumed_ms = assumed_ms
         self._elected_ms = archive.clock.wall_ms() - (archive.clock.monotonic_ms() - self.leading.elected_ms)
         self._sure_ms = 0  # The last wall time at which no other broker can have led.
@@ -97,8 +105,8 @@ class Led:
         return Mode.EXCLUDED if self._is_excluded else Mode.COPIED
 
     @property
-    def tier(self) -> Tier | None:
-        return self._tiers.get(self.partition) if self.partition.log.config.remote_storage_enable else None
+    def tiered_state(self) -> TieredReplicaState | None:
+        return self._tiered_states.get(self.partition) if self.partition.log.config.remote_storage_enable else None
 
     @property
     def needed_start(self) -> Offset:
@@ -111,8 +119,8 @@ class Led:
 
     def tiered_end(self) -> Offset:
         """Return the offset below which all records are deleted or in remote segments, as far as is known."""
-        tier = self.tier
-        return max(self.partition.log.log_start_offset, 0 if tier is None else tier.copied_end)
+        tiered_state = self.tiered_state
+        return max(self.partition.log.log_start_offset, 0 if tiered_state is None else tiered_state.copied_end)
 
     def archived_end(self) -> Offset:
         return max(self.tiered_end(), self.copied_end)
@@ -123,7 +131,7 @@ class Led:
         archive = self._archive
         if self.head is not None and self.head.stamp.generation != archive.claim.generation:
             return True
-        return self.tier is not None and archive.looked_generation != archive.claim.generation_min
+        return self.tiered_state is not None and archive.looked_generation != archive.claim.generation_min
 
     def note_time(self) -> None:
         """Note how far the log is now."""
@@ -140,12 +148,12 @@ class Led:
 
     def unarchived_ms_max(self) -> int | None:
         """Return for how long committed records have been waiting for the archive, at most. Return None if this broker can't know."""
-        end_offset, tier = self.archived_end(), self.tier
+        end_offset, tiered_state = self.archived_end(), self.tiered_state
         if self.is_outdated:
             return None
         if self.is_sure and end_offset >= max(self.partition.high_watermark, self.leading.epoch_start_offset):
             return 0
-        since_ms = max(self.complete_ms(end_offset), (tier and tier.in_sync.since_ms(end_offset)) or 0)
+        since_ms = max(self.complete_ms(end_offset), (tiered_state and tiered_state.in_sync.since_ms(end_offset)) or 0)
         return max(1, self._archive.clock.wall_ms() - since_ms) if since_ms else None
 
     def unarchived_ms(self) -> int:
@@ -158,10 +166,10 @@ class Led:
 
         After their end, the upload has one interval.
         """
-        archive, tier, end_offset = self._archive, self.tier, self.archived_end()
+        archive, tiered_state, end_offset = self._archive, self.tiered_state, self.archived_end()
         if end_offset >= self.partition.last_stable_offset:
             return True
-        stable_ms = None if tier is None else tier.stable.since_ms(end_offset)
+        stable_ms = None if tiered_state is None else tiered_state.stable.since_ms(end_offset)
         interval_ms = archive.settings.archive_interval_ms
         return stable_ms is not None and archive.clock.wall_ms() - stable_ms <= interval_ms < self.unarchived_ms()
 

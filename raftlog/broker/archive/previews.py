@@ -9,7 +9,7 @@ from raftlog.broker.archive.history import History
 from raftlog.core.archive import state
 from raftlog.core.archive.backups import Stamp
 from raftlog.core.archive.moments import MomentId
-from raftlog.core.archive.segments import RemoteName
+from raftlog.core.archive.segments import ArchiveName
 from raftlog.errors import InvalidRequest
 from raftlog.ids import Offset, TopicId
 
@@ -23,10 +23,10 @@ class Shown:
     newest_moment: MomentId | None
     metadata_stamp: state.Stamp  # The broker's metadata had this stamp at the preview.
     deletions: dict[TopicId, state.Stamp] = field(default_factory=dict)
-    end_offsets: dict[RemoteName, Offset] = field(default_factory=dict)  # The deleted records end here.
-    stamps: dict[RemoteName, set[Stamp]] = field(default_factory=dict)  # These are objects of copies.
+    end_offsets: dict[ArchiveName, Offset] = field(default_factory=dict)  # The deleted records end here.
+    stamps: dict[ArchiveName, set[Stamp]] = field(default_factory=dict)  # These are objects of copies.
 
-    def add_records(self, name: RemoteName, end_offset: Offset) -> None:
+    def add_records(self, name: ArchiveName, end_offset: Offset) -> None:
         self.end_offsets[name] = max(end_offset, self.end_offsets.get(name, 0))
 
     def is_needed_by(self, history: History) -> bool:

@@ -7,8 +7,8 @@ from contextlib import suppress
 from typing import Final
 
 from raftlog.broker.archive.archive import PARTITIONS_PER_SLICE, QUIET_FAILURES, Archive
-from raftlog.broker.archive.backup_scheduler import Copies
-from raftlog.broker.archive.partition_progress import Led, Mode, is_excluded
+from raftlog.broker.archive.backup_scheduler import BackupScheduler
+from raftlog.broker.archive.partition_progress import Mode, PartitionProgress, is_excluded
 from raftlog.broker.replication.partitions.partition import Partition
 from raftlog.broker.replication.replicas import ReplicaManager
 from raftlog.core.archive.envelope import pack
@@ -23,10 +23,10 @@ OBJECTS_KEPT: Final = 3
 
 
 class ProgressWriter:
-    def __init__(self, archive: Archive, replicas: ReplicaManager, copies: Copies) -> None:
+    def __init__(self, archive: Archive, replicas: ReplicaManager, backups: BackupScheduler) -> None:
         self._archive = archive
         self._replicas = replicas
-        self._copies = copies
+        self._backups = backups
         self._writing = asyncio.Lock()
         self._generation = 0
         self._counters: list[int] = []  # The counters of the reports that this broker may have written in this generation, in order.
@@ -37,7 +37,7 @@ class ProgressWriter:
         while True:
             await archive.clock.sleep_ms(archive.look_ms)
             is_new = self._generation != archive.claim.generation or 0 < self._generation < archive.claim.generation_min
-            count = WRITES_PER_INTERVAL_MAX if self._copies.has_news or is_new else WRITES_PER_INTERVAL
+            count = WRITES_PER_INTERVAL_MAX if self._backups.has_news or is_new else WRITES_PER_INTERVAL
             pause_ms = archive.settings.archive_interval_ms / count - archive.look_ms
             if self._written_ms is not None and archive.clock.monotonic_ms() - self._written_ms < pause_ms:
                 continue
@@ -46,7 +46,7 @@ class ProgressWriter:
                 failure_count = 0
                 archive.succeeded(REPORTING)
             except StoreError as error:
-                failure_count, self._copies.has_news = failure_count + 1, True
+                failure_count, self._backups.has_news = failure_count + 1, True
                 if failure_count > QUIET_FAILURES:
                     archive.failed(REPORTING, error)
 
@@ -64,7 +64,7 @@ class ProgressWriter:
             if generation != self._generation:
                 found = [parse_key(stored.key) async for stored in archive.store.list(PROGRESS)]
                 self._generation, self._counters = generation, sorted(each[2] for each in found if each and each[:2] == (generation, node_id))
-            self._copies.has_news = False
+            self._backups.has_news = False
             written_ms, (entries, starts) = archive.clock.wall_ms(), await self._entries()
             progress = Progress(
                 generation=generation,
@@ -81,20 +81,20 @@ class ProgressWriter:
                 self._generation = 0  # The object may be there, so the next attempt lists them.
                 raise
             self._counters.append(counter)
-            for led, start_offset in starts.items():
-                led.reported_start = start_offset
+            for partition_progress, start_offset in starts.items():
+                partition_progress.reported_start = start_offset
             if old := self._counters[:-OBJECTS_KEPT]:
                 await archive.store.delete([progress_key(generation=generation, node_id=node_id, counter=each) for each in old])
                 del self._counters[: len(old)]
 
-    async def _entries(self) -> tuple[list[Entry], dict[Led, Offset]]:
+    async def _entries(self) -> tuple[list[Entry], dict[PartitionProgress, Offset]]:
         """Return the entries, and the starts of the partitions that this broker leads."""
         entries, starts = [], {}
         for number, partition in enumerate(list(self._replicas.hosted()), 1):
             if (entry := self._entry(partition)) is not None:
                 entries.append(entry)
-            if (copy := self._copies.of(partition)) is not None:
-                starts[copy.led] = partition.log.earliest_offset
+            if (backup := self._backups.of(partition)) is not None:
+                starts[backup.progress] = partition.log.earliest_offset
             if number % PARTITIONS_PER_SLICE == 0:
                 await asyncio.sleep(0)
         return entries, starts
@@ -102,13 +102,13 @@ class ProgressWriter:
     def _entry(self, partition: Partition) -> Entry | None:
         """The replicas of a partition without a leader report its start, because the objects of its last leader are deleted in time."""
         log, (topic, index) = partition.log, partition.name
-        if (copy := self._copies.of(partition)) is not None:
-            if copy.led.mode is Mode.EXCLUDED and not log.config.remote_storage_enable:
+        if (backup := self._backups.of(partition)) is not None:
+            if backup.progress.mode is Mode.EXCLUDED and not log.config.remote_storage_enable:
                 return None
-            copy.led.note_time()
-            end_offset = copy.led.archived_end()
+            backup.progress.note_time()
+            end_offset = backup.progress.archived_end()
             offsets = (log.earliest_offset, partition.high_watermark, end_offset)
-            return Entry(partition.topic_id, index, partition.leader_epoch, *offsets, copy.led.complete_ms(end_offset))
+            return Entry(partition.topic_id, index, partition.leader_epoch, *offsets, backup.progress.complete_ms(end_offset))
         if partition.following is None or partition.following.leader != NO_NODE or topic == REMOTE_METADATA_TOPIC:
             return None
         if is_excluded(topic, self._archive.settings) and not log.config.remote_storage_enable:

@@ -28,8 +28,8 @@ from contextlib import suppress
 from typing import Final
 
 from raftlog.broker.archive.archive import Archive
-from raftlog.broker.archive.archive_coordinator import Keeper
-from raftlog.broker.archive.claim import keeper_of
+from raftlog.broker.archive.archive_coordinator import ArchiveCoordinator
+from raftlog.broker.archive.claim import archive_coordinator_of
 from raftlog.broker.archive.cuts import Cuts, Obstacle
 from raftlog.broker.archive.partition_progress import is_excluded
 from raftlog.broker.cluster.broker_channels import BrokerChannels
@@ -59,9 +59,9 @@ logger = logging.getLogger("raftlog.broker.tiering.recorder")  # Operators set i
 class Recorder:
     """Each broker has one, which records only while that broker is the keeper."""
 
-    def __init__(self, archive: Archive, keeper: Keeper, cuts: Cuts, metadata: MetadataFollower, channels: BrokerChannels) -> None:
+    def __init__(self, archive: Archive, coordinator: ArchiveCoordinator, cuts: Cuts, metadata: MetadataFollower, channels: BrokerChannels) -> None:
         self._archive = archive
-        self._keeper = keeper
+        self._coordinator = coordinator
         self._cuts = cuts
         self._metadata = metadata
         self._channels = channels
@@ -96,9 +96,9 @@ class Recorder:
 
     async def record_now(self) -> None:
         """Return when a moment has all that was committed on any broker before this call. It has no time limit. Raises Obstacle."""
-        keeper_id = keeper_of(self._metadata.image)
-        look_number = (await self._ask(keeper_id, Question(Step.REQUEST))).look_number
-        while (await self._ask(keeper_id, Question(Step.OUTCOME, look_number=look_number))).holder:  # noqa: ASYNC110 - Only asking tells.
+        coordinator_id = archive_coordinator_of(self._metadata.image)
+        look_number = (await self._ask(coordinator_id, Question(Step.REQUEST))).look_number
+        while (await self._ask(coordinator_id, Question(Step.OUTCOME, look_number=look_number))).holder:  # noqa: ASYNC110 - Only asking tells.
             await asyncio.sleep(COLLECT_MS_MIN / 1000)
 
     def behind_ms(self) -> int:
@@ -110,14 +110,14 @@ class Recorder:
         return 0
 
     def _is_active(self) -> bool:
-        return self._keeper.is_active and self._archive.history.is_on
+        return self._coordinator.is_active and self._archive.history.is_on
 
     def _has_metadata(self) -> bool:
         """Return True if this keeper's last moment has each change of the metadata that matters."""
         if self._recorded is None:
             return False
         generation, offset = self._recorded
-        return generation == self._archive.claim.generation and offset >= self._keeper.urgent_offset
+        return generation == self._archive.claim.generation and offset >= self._coordinator.urgent_offset
 
     async def run(self) -> None:
         archive, failure_count = self._archive, 0
@@ -231,7 +231,7 @@ class Recorder:
         archive = self._archive
         link = await archive.claim.confirm()
         await self._require_all(self._metadata.image, lambda _topic_id, _index, leader: leader != NO_NODE, "has no leader")
-        await self._keeper.write_changes()  # Otherwise its notes would be newer than this moment, and need another.
+        await self._coordinator.write_changes()  # Otherwise its notes would be newer than this moment, and need another.
         number = 1 + max((each.number for each in self._moments), default=0)
         moment_id = MomentId(link.generation, number, archive.clock.wall_ms())
         begun_ms = archive.clock.monotonic_ms()
@@ -291,8 +291,8 @@ class Recorder:
         if len(found) < len(cuts):
             raise Obstacle("a partition has got another leader")
         await self._require_all(image, lambda topic_id, index, _: (topic_id, index) in found, "has got another leader")
-        await self._keeper.write_changes()  # With the notes of the topics that were deleted before the moment.
-        state = await in_slices(encode_state(self._keeper.head_of(image, link), image))
+        await self._coordinator.write_changes()  # With the notes of the topics that were deleted before the moment.
+        state = await in_slices(encode_state(self._coordinator.head_of(image, link), image))
         moment = Moment(id=moment_id, metadata_offset=image.offset, state=state, cuts=cuts)
         if (await archive.claim.confirm()).generation != link.generation:
             raise Obstacle("the archive was claimed again")

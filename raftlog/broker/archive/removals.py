@@ -2,7 +2,7 @@
 
 No object and no local segment is deleted unless, at that moment, the start of the log has passed its records, or another complete place
 has them, or the user has asked for exactly that. Three functions decide this, and each is asked again after the last wait before its
-deletion: `Removals.needless` for remote segments, `Tier.may_trim` for local ones, and `Copy._is_replaced` for a whole copy.
+deletion: `Removals.needless` for remote segments, `TieredReplicaState.may_trim` for local ones, and `PartitionBackup._is_replaced` for a whole copy.
 
 A record in `__remote_log_metadata` may be committed long after its request has failed, and tiering may be on again by then. So a segment
 that is needless only because tiering is off is marked first, and its deletion starts only if the controller confirms after that commit
@@ -18,15 +18,15 @@ from itertools import chain, islice, takewhile
 from typing import Final
 
 from raftlog.broker.archive.archive import Archive
-from raftlog.broker.archive.backup_scheduler import Copies
-from raftlog.broker.archive.partition_progress import Led, Mode
-from raftlog.broker.archive.replica_state import Tier
+from raftlog.broker.archive.backup_scheduler import BackupScheduler
+from raftlog.broker.archive.partition_progress import Mode, PartitionProgress
+from raftlog.broker.archive.replica_state import TieredReplicaState
 from raftlog.broker.cluster.controller_channel import ControllerRequests
 from raftlog.broker.replication.replicas import ReplicaManager
 from raftlog.core.archive import records
 from raftlog.core.archive.objects import key_of
 from raftlog.core.archive.retention import PARTS_PER_SLICE, is_expired, start_after_deletions, start_after_retention
-from raftlog.core.archive.segments import Part, RemoteName, RemotePartition, RemoteSegment, SegmentState
+from raftlog.core.archive.segments import ArchiveName, Part, RemotePartition, RemoteSegment, SegmentState
 from raftlog.core.controller.config_changes import Operation
 from raftlog.core.metadata.records import RESOURCE_TOPIC
 from raftlog.errors import ApiError, StoreError, error_for
@@ -43,25 +43,25 @@ def some_segments(remote: RemotePartition) -> list[RemoteSegment]:
     return list(islice(chain((segment for segment, _ in remote.unfinished.values()), remote.finished), SEGMENTS_PER_STEP))
 
 
-def _is_replaced(led: Led, remote: RemotePartition, segment: RemoteSegment) -> bool:
+def _is_replaced(progress: PartitionProgress, remote: RemotePartition, segment: RemoteSegment) -> bool:
     """Return True if a segment lies below the start that any restore needs, or if nothing relies on it and other segments have its records."""
     if remote.state_of(segment.id) is SegmentState.COPY_FINISHED and not remote.is_marked(segment):
-        return segment.end_offset <= led.needed_start
-    partition, start_offset = led.partition, max(segment.start_offset, led.needed_start)
+        return segment.end_offset <= progress.needed_start
+    partition, start_offset = progress.partition, max(segment.start_offset, progress.needed_start)
     return remote.has_range(partition.log.epochs, start_offset=start_offset, end_offset=segment.end_offset, high_watermark=partition.high_watermark)
 
 
 class Removals:
-    def __init__(self, archive: Archive, replicas: ReplicaManager, copies: Copies, controller: ControllerRequests) -> None:
+    def __init__(self, archive: Archive, replicas: ReplicaManager, backups: BackupScheduler, controller: ControllerRequests) -> None:
         self._archive = archive
         self._replicas = replicas
-        self._copies = copies
+        self._backups = backups
         self._controller = controller
         self._turns = asyncio.Semaphore(REMOVALS_MAX)
 
-    async def move_start(self, tier: Tier, remote: RemotePartition, *, applies_retention: bool) -> None:
+    async def move_start(self, tiered_state: TieredReplicaState, remote: RemotePartition, *, applies_retention: bool) -> None:
         """Move the start past the segments that a former leader has deleted, and past those that are too old or too much."""
-        partition, log = tier.partition, tier.partition.log
+        partition, log = tiered_state.partition, tiered_state.partition.log
         leading, config, now_ms = partition.leading, log.config, self._archive.clock.trusted_wall_ms()
         partition.advance_start(start_after_deletions(remote, log.epochs, start_offset=log.earliest_offset, local_start_offset=log.log_start_offset))
         if not applies_retention or not config.deletes or self._replicas.is_cut_off:
@@ -82,62 +82,64 @@ class Removals:
         if start_offset is not None and partition.leading is leading and partition.log is log and log.config is config:
             partition.advance_start(start_offset)
 
-    def needless(self, tier: Tier, remote: RemotePartition, among: Sequence[RemoteSegment] | None = None) -> list[RemoteSegment]:
+    def needless(
+        self, tiered_state: TieredReplicaState, remote: RemotePartition, among: Sequence[RemoteSegment] | None = None
+    ) -> list[RemoteSegment]:
         """Return the segments that the leader may delete now: those of `among`, or else some for one step."""
-        log, copy = tier.partition.log, self._copies.of(tier.partition)
-        if copy is None or not copy.led.is_sure or self._archive.settings.archive_read_only:
+        log, backup = tiered_state.partition.log, self._backups.of(tiered_state.partition)
+        if backup is None or not backup.progress.is_sure or self._archive.settings.archive_read_only:
             return []
-        led, is_on = copy.led, log.config.remote_storage_enable
-        if not is_on and led.mode is Mode.COPIED:  # A restore uses the segments, even unfinished ones, until the copy has caught up.
+        progress, is_on = backup.progress, log.config.remote_storage_enable
+        if not is_on and progress.mode is Mode.COPIED:  # A restore uses the segments, even unfinished ones, until the copy has caught up.
             end_offset = max([remote.end_offset_max, *(segment.end_offset for segment, _ in remote.unfinished.values())])
-            if led.reported_start < log.earliest_offset or not copy.reaches(min(end_offset, log.log_end_offset)):
+            if progress.reported_start < log.earliest_offset or not backup.reaches(min(end_offset, log.log_end_offset)):
                 return []
-        is_off = not is_on and log.config.remote_log_delete_on_disable and not self._archive.history.needs_segments(led.untiered_from)
+        is_off = not is_on and log.config.remote_log_delete_on_disable and not self._archive.history.needs_segments(progress.untiered_from)
 
         def is_needless(segment: RemoteSegment) -> bool:
-            if tier.merging is not None and segment.id == tier.merging.uploading_id:
+            if tiered_state.merging is not None and segment.id == tiered_state.merging.uploading_id:
                 return False
             if segment.is_mark:
                 return remote.state_of(segment.twin_id) is None
-            return is_off or _is_replaced(led, remote, segment)
+            return is_off or _is_replaced(progress, remote, segment)
 
         if among is None:
-            early = takewhile(lambda segment: is_off or segment.start_offset < led.needed_start, remote.finished)
+            early = takewhile(lambda segment: is_off or segment.start_offset < progress.needed_start, remote.finished)
             found = chain(remote.doubtful(), (segment for segment in early if not remote.is_marked(segment)))
             return list(islice(filter(is_needless, found), SEGMENTS_PER_STEP))
         return list(filter(is_needless, among))
 
-    async def remove_needless(self, tier: Tier) -> None:
+    async def remove_needless(self, tiered_state: TieredReplicaState) -> None:
         """Raises StoreError."""
         archive = self._archive
         while True:
             async with self._turns:
                 await archive.claim.confirm()
                 await self._replicas.checkpoint_log_starts()
-                if not await self._remove_some(tier):
+                if not await self._remove_some(tiered_state):
                     return
 
-    async def _remove_some(self, tier: Tier) -> bool:
+    async def _remove_some(self, tiered_state: TieredReplicaState) -> bool:
         """Take one step. Return False if nothing is left to do."""
-        archive, name, config = self._archive, tier.name, tier.partition.log.config
-        if (copy := self._copies.of(tier.partition)) is None:
+        archive, name, config = self._archive, tiered_state.name, tiered_state.partition.log.config
+        if (backup := self._backups.of(tiered_state.partition)) is None:
             return False
         if not config.remote_storage_enable:
-            await copy.check()
+            await backup.check()
         remote = (await archive.topic.sync()).of(name)
-        if tier.partition.log.config is not config or not (segments := self.needless(tier, remote)):
+        if tiered_state.partition.log.config is not config or not (segments := self.needless(tiered_state, remote)):
             return False
-        if tier.pending is not None and any(segment.id == tier.pending.segment.id for segment in segments):
-            tier.pending = None  # A later upload needs another id, because this deletion may be late.
+        if tiered_state.pending is not None and any(segment.id == tiered_state.pending.segment.id for segment in segments):
+            tiered_state.pending = None  # A later upload needs another id, because this deletion may be late.
         if marks := [segment for segment in segments if segment.is_mark]:
             await self.forget(name, marks)
             return True
 
         def is_allowed() -> bool:
-            return self.needless(tier, archive.topic.catalog.of(name), segments) == segments
+            return self.needless(tiered_state, archive.topic.catalog.of(name), segments) == segments
 
         fresh = (segment for segment in segments if remote.state_of(segment.id) is not SegmentState.DELETE_STARTED)
-        given_up = [segment for segment in fresh if not _is_replaced(copy.led, remote, segment)]
+        given_up = [segment for segment in fresh if not _is_replaced(backup.progress, remote, segment)]
         if not all(map(remote.is_marked, given_up)):
             await self.mark(name, given_up)
             return True
@@ -147,7 +149,7 @@ class Removals:
             await self.remove(name, segments, is_allowed=is_allowed)
         return True
 
-    async def _confirm_off(self, name: RemoteName) -> None:
+    async def _confirm_off(self, name: ArchiveName) -> None:
         """Return if the active controller knows the topic as not tiered. Raises StoreError.
 
         Any controller answers DescribeConfigs, even one that lags. So this validates a change that is refused for a tiered topic.
@@ -165,13 +167,13 @@ class Removals:
         except ApiError as error:
             raise StoreError(f"the controller has not confirmed that tiering is off for {name.topic}: {error}") from None
 
-    async def mark(self, name: RemoteName, segments: Sequence[RemoteSegment]) -> None:
+    async def mark(self, name: ArchiveName, segments: Sequence[RemoteSegment]) -> None:
         """Mark at most SEGMENTS_PER_STEP segments, so that they go when other segments have their records. Raises StoreError."""
         remote, node_id = self._archive.topic.catalog.of(name), self._archive.settings.node_id
         if marks := [segment.mark() for segment in segments if not remote.is_marked(segment)]:
             await self._archive.topic.append(name, [records.added(name, mark, broker_id=node_id, has_aborted=False) for mark in marks])
 
-    async def remove(self, name: RemoteName, segments: Sequence[RemoteSegment], *, is_allowed: Callable[[], bool] = lambda: True) -> None:
+    async def remove(self, name: ArchiveName, segments: Sequence[RemoteSegment], *, is_allowed: Callable[[], bool] = lambda: True) -> None:
         """Delete at most SEGMENTS_PER_STEP segments. No broker chooses them for a read once their objects begin to go. Raises StoreError."""
         archive = self._archive
         remote = archive.topic.catalog.of(name)
@@ -183,11 +185,11 @@ class Removals:
             await archive.claim.confirm()  # A drive that is not mounted has no objects either.
             await self._note(name, segments, SegmentState.DELETE_FINISHED)
 
-    async def forget(self, name: RemoteName, segments: Sequence[RemoteSegment]) -> None:
+    async def forget(self, name: ArchiveName, segments: Sequence[RemoteSegment]) -> None:
         """Take at most SEGMENTS_PER_STEP segments without usable objects out of the catalog. Raises StoreError."""
         await self._note(name, segments, SegmentState.DELETE_STARTED)
         await self._note(name, segments, SegmentState.DELETE_FINISHED)
 
-    async def _note(self, name: RemoteName, segments: Sequence[RemoteSegment], state: SegmentState) -> None:
+    async def _note(self, name: ArchiveName, segments: Sequence[RemoteSegment], state: SegmentState) -> None:
         node_id, now_ms = self._archive.settings.node_id, self._archive.clock.wall_ms()
         await self._archive.topic.append(name, [records.updated(name, segment, state, broker_id=node_id, now_ms=now_ms) for segment in segments])

@@ -15,7 +15,7 @@ from typing import Final
 from raftlog.broker.archive.archive import Archive
 from raftlog.broker.archive.checks import has_records, lacking, sizes_below
 from raftlog.broker.archive.claim import WAIT_PERIODS, Refused
-from raftlog.broker.archive.claim_overrides import Requests, request_of
+from raftlog.broker.archive.claim_overrides import ClaimOverrides, request_of
 from raftlog.broker.archive.removals import SEGMENTS_PER_STEP, Removals, some_segments
 from raftlog.broker.cluster.controller_channel import ControllerRequests
 from raftlog.broker.cluster.metadata import MetadataFollower
@@ -74,7 +74,7 @@ class Renewals:
         self._removals = removals
         self._metadata = metadata
         self._controller = controller
-        self._requests = Requests(metadata, archive.claim.cluster_id)
+        self._requests = ClaimOverrides(metadata, archive.claim.cluster_id)
         self._pending: Token | None = None  # It is used again after a failure, so that an outage adds nothing to the metadata log.
         self._awaited: tuple[Token, int] | None = None  # A link from before this broker's start, and when it was first seen.
 
@@ -83,7 +83,7 @@ class Renewals:
         while True:
             occasion, due_ms = self._occasion(), archive.clock.monotonic_ms()
             try:
-                if archive.claim.is_keeper:
+                if archive.claim.is_coordinator:
                     due_ms += await self._step()
                 else:
                     self._requests.forget()
@@ -108,7 +108,7 @@ class Renewals:
     def _occasion(self) -> tuple[object, ...]:
         """Return what makes the next step due at once if it changes. A broker that has registered waits for a renewal."""
         image = self._metadata.image
-        return self._archive.claim.is_keeper, _newest_epoch(image), request_of(image), period_ms(self._archive.settings)
+        return self._archive.claim.is_coordinator, _newest_epoch(image), request_of(image), period_ms(self._archive.settings)
 
     async def _step(self) -> int:
         """Add a link if the cluster may. Return the time from the start of this step to the next. Raises StoreError."""

@@ -10,18 +10,18 @@ from raftlog.broker.replication.partitions.partition import Partition
 from raftlog.core.archive.catalog import Catalog
 from raftlog.core.archive.merging import Limits
 from raftlog.core.archive.retention import PARTS_PER_SLICE
-from raftlog.core.archive.segments import RemoteName, RemotePartition, RemoteSegment
+from raftlog.core.archive.segments import ArchiveName, RemotePartition, RemoteSegment
 from raftlog.core.archive.status import Stored
 from raftlog.core.archive.waiting import Waiting
 from raftlog.core.replication.leader import LeaderState
 from raftlog.environment import Clock
 from raftlog.ids import NO_LEADER_EPOCH, LeaderEpoch, Offset
 from raftlog.storage.log.log import Log
-from raftlog.storage.reads.upload_ranges import Extract
+from raftlog.storage.reads.upload_ranges import UploadRange
 
 
-def remote_name(partition: Partition) -> RemoteName:
-    return RemoteName(partition.name.topic, partition.topic_id, partition.name.partition)
+def archive_name(partition: Partition) -> ArchiveName:
+    return ArchiveName(partition.name.topic, partition.topic_id, partition.name.partition)
 
 
 @dataclass(slots=True)
@@ -38,12 +38,12 @@ class MergeState:
     grace_end_ms: int = 0  # By the monotonic clock.
 
 
-class Tier:
+class TieredReplicaState:
     """One tiered replica. It has the archive's end as of the last `update`."""
 
     def __init__(self, partition: Partition, *, now_ms: int) -> None:
         self.partition = partition
-        self.name = remote_name(partition)
+        self.name = archive_name(partition)
         self.copied_end: Offset = 0  # The archive has all local records below it.
         self.wanted_end: Offset = 0  # A moment waits for the records below it.
         self.committed = Waiting(now_ms)
@@ -51,7 +51,7 @@ class Tier:
         self.in_sync = Waiting(None)  # The ends of this log while it was in the ISR. No leader had committed more at these times.
         self.uploaded_ms = 0  # The wall time at which this broker has finished its last upload.
         self.retries: dict[str, tuple[int, int]] = {}  # For each kind of work: its failures in a row, and the monotonic time of the next attempt.
-        self.pending: Extract | None = None  # An upload that has started, and is tried again after a failure.
+        self.pending: UploadRange | None = None  # An upload that has started, and is tried again after a failure.
         self.pending_for: LeaderState | None = None
         self.merging: MergeState | None = None
         self.checked: object = None  # The state of the segments that was last compared with the store. See checks.py.

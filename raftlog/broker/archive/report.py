@@ -7,36 +7,36 @@ import os
 from collections import defaultdict
 from collections.abc import Generator
 
-from raftlog.broker.archive.manager import SYNCING, Tiering
+from raftlog.broker.archive.manager import SYNCING, ArchiveManager
 from raftlog.broker.archive.renewals import CLAIMING
-from raftlog.broker.archive.replica_state import Tier
+from raftlog.broker.archive.replica_state import TieredReplicaState
 from raftlog.broker.archive.segment_objects import READING
 from raftlog.core.archive.owners import NOT_FOUND
 from raftlog.protocol import archive_report as kinds
 from raftlog.protocol.archive_report import ArchiveReport, Filling, Late, Problem, Stray
 
 
-def unarchived_ms(tiering: Tiering) -> Generator[None, None, float]:
+def unarchived_ms(archive_manager: ArchiveManager) -> Generator[None, None, float]:
     """Return the longest time for which records that this broker leads, or changes of the metadata, have waited. Works in slices.
 
     The result is infinite if the broker can't know it.
     """
-    status = yield from tiering.status()
-    return max(tiering.keeper.behind_ms(), status.unarchived_ms, status.unrecorded_ms) if status.is_age_known else math.inf
+    status = yield from archive_manager.status()
+    return max(archive_manager.coordinator.behind_ms(), status.unarchived_ms, status.unrecorded_ms) if status.is_age_known else math.inf
 
 
-def report(tiering: Tiering) -> Generator[None, None, ArchiveReport]:
+def report(archive_manager: ArchiveManager) -> Generator[None, None, ArchiveReport]:
     """Works in slices."""
-    archive, settings = tiering.archive, tiering.archive.settings
-    status = yield from tiering.status()
+    archive, settings = archive_manager.archive, archive_manager.archive.settings
+    status = yield from archive_manager.status()
     waiting = sorted((each for each in status.partitions if each.unarchived_ms), key=lambda each: -each.unarchived_ms)
     slowest = [Late(str(each.name), each.unarchived_ms, each.is_held, each.is_age_known) for each in waiting[: kinds.ITEMS_MAX]]
     paces: dict[str, float] = defaultdict(float)
-    for tier in list(tiering.tiers):
-        log = tier.partition.log
-        if _is_uploaded(tier) and tier.unarchived_ms(archive.clock.wall_ms()) > settings.archive_interval_ms:
+    for tiered_state in list(archive_manager.tiered_states):
+        log = tiered_state.partition.log
+        if _is_uploaded(tiered_state) and tiered_state.unarchived_ms(archive.clock.wall_ms()) > settings.archive_interval_ms:
             offset_bytes = log.segments.size_bytes / max(1, log.log_end_offset - log.segments.bases[0])
-            paces[os.path.dirname(os.path.abspath(log.directory))] += tier.committed.offsets_per_s() * offset_bytes
+            paces[os.path.dirname(os.path.abspath(log.directory))] += tiered_state.committed.offsets_per_s() * offset_bytes
         yield
     unexpected = (Problem(kinds.UNEXPECTED, work, error) for work, error in archive.unexpected.recent().items())
     refused = {work for work in archive.refused_work if NOT_FOUND not in archive.problems[work]}  # A missing archive is an outage.
@@ -47,7 +47,7 @@ def report(tiering: Tiering) -> Generator[None, None, ArchiveReport]:
         interval_ms=settings.archive_interval_ms,
         is_read_only=settings.archive_read_only,
         unarchived_ms=status.unarchived_ms,
-        state_behind_ms=tiering.keeper.behind_ms(),
+        state_behind_ms=archive_manager.coordinator.behind_ms(),
         moment_behind_ms=0 if settings.archive_read_only else status.unrecorded_ms,
         moment_holder=archive.history.holder[: kinds.CHARACTERS_MAX],
         is_claimed=status.is_claimed,
@@ -62,8 +62,8 @@ def report(tiering: Tiering) -> Generator[None, None, ArchiveReport]:
     )
 
 
-def _is_uploaded(tier: Tier) -> bool:
-    config = tier.partition.log.config
+def _is_uploaded(tiered_state: TieredReplicaState) -> bool:
+    config = tiered_state.partition.log.config
     return config.remote_storage_enable and not config.remote_log_copy_disable
 
 

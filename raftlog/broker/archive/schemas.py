@@ -10,11 +10,11 @@ from raftlog.broker.archive.archive import Archive
 from raftlog.broker.archive.partition_progress import is_excluded
 from raftlog.broker.cluster.metadata import MetadataFollower
 from raftlog.broker.replication.partitions.reads import LATEST_TIMESTAMP_MS
-from raftlog.core.archive.segments import RemoteName
+from raftlog.core.archive.segments import ArchiveName
 from raftlog.core.metadata.entities import Topic
 from raftlog.errors import RaftlogError, StoreError
 from raftlog.ids import LeaderEpoch, Offset
-from raftlog.storage.archive.archived_backups import list_copy, read_head
+from raftlog.storage.archive.archived_backups import list_backup, read_head
 
 WAIT_MS_MAX: Final = 5000
 PAUSE_MS_MIN: Final = 100  # Between two looks at the store. It doubles.
@@ -28,7 +28,7 @@ class SchemasFirst:
     def __init__(self, archive: Archive, metadata: MetadataFollower) -> None:
         self._archive = archive
         self._metadata = metadata
-        self._seen: dict[RemoteName, tuple[int, LeaderEpoch, Offset]] = {}  # Where a copy ended, under which owner and which leader.
+        self._seen: dict[ArchiveName, tuple[int, LeaderEpoch, Offset]] = {}  # Where a copy ended, under which owner and which leader.
         self._looking = asyncio.Lock()
         self._begun_count = self._ended_count = 0
         self._problem: str | None = None  # The problem that the last check found.
@@ -56,13 +56,13 @@ class SchemasFirst:
 
     async def _wait_for(self, topic: Topic, index: int, end_offset: Offset) -> None:
         """Only a head of the present leader counts. An earlier one may have other schemas at the same offsets."""
-        archive, name = self._archive, RemoteName(topic.name, topic.topic_id, index)
+        archive, name = self._archive, ArchiveName(topic.name, topic.topic_id, index)
         basis = (archive.claim.generation, topic.partitions[index].leader_epoch)
         if not end_offset or (name in self._seen and self._seen[name][:2] == basis and self._seen[name][2] >= end_offset):
             return
         deadline_ms, pause_ms = archive.clock.monotonic_ms() + WAIT_MS_MAX, PAUSE_MS_MIN
         while True:
-            head = await read_head(archive.store, name, await list_copy(archive.store, name), notice=logger.debug)
+            head = await read_head(archive.store, name, await list_backup(archive.store, name), notice=logger.debug)
             if head is not None and head.stamp[:2] == basis and head.end_offset >= end_offset:
                 self._seen[name] = (*basis, head.end_offset)
                 return

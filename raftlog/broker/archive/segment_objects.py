@@ -16,7 +16,7 @@ from raftlog.broker.archive.cache import Cache
 from raftlog.broker.archive.successors import replace_by_merged
 from raftlog.broker.replication.partitions.archive_interface import READ_BYTES_MAX
 from raftlog.core.archive.objects import BLOCK_BYTES, INDEXES, LOG, MANIFEST, Indexes, Manifest, key_of
-from raftlog.core.archive.segments import RemoteName, RemoteSegment, SegmentState
+from raftlog.core.archive.segments import ArchiveName, RemoteSegment, SegmentState
 from raftlog.core.log.producers import ProducerStates
 from raftlog.environment import Buffer
 from raftlog.errors import CorruptMessage, ObjectDamaged, ObjectMissing, StoreError, UnsupportedForMessageFormat
@@ -37,15 +37,15 @@ class Source(NamedTuple):
     """A remote segment, and the key of its objects."""
 
     key: str
-    name: RemoteName
+    name: ArchiveName
     segment: RemoteSegment
 
     @classmethod
-    def of(cls, name: RemoteName, segment: RemoteSegment) -> Source:
+    def of(cls, name: ArchiveName, segment: RemoteSegment) -> Source:
         return cls(key_of(name, segment), name, segment)
 
 
-class RemoteFiles:
+class SegmentObjects:
     """Each coroutine raises StoreError, or ObjectDamaged.
 
     Blocks have their own lane in the cache, because they wait for the quota of reads. Uploads and new followers need only the other objects.

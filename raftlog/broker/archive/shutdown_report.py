@@ -6,10 +6,10 @@ import logging
 from contextlib import suppress
 
 from raftlog.broker.archive.archive import Archive
-from raftlog.broker.archive.archive_coordinator import Keeper
-from raftlog.broker.archive.backup_scheduler import Copies
+from raftlog.broker.archive.archive_coordinator import ArchiveCoordinator
+from raftlog.broker.archive.backup_scheduler import BackupScheduler
 from raftlog.broker.archive.cuts import OF_GROUPS
-from raftlog.broker.archive.partition_progress import Led, Mode, is_excluded
+from raftlog.broker.archive.partition_progress import Mode, PartitionProgress, is_excluded
 from raftlog.broker.replication.partitions.partition import Partition
 from raftlog.broker.replication.replicas import ReplicaManager
 from raftlog.core.archive.last_stop import LAST_STOP_FILE, REFUSED, LastStop
@@ -22,15 +22,15 @@ from raftlog.text.display import counted
 logger = logging.getLogger("raftlog.broker.tiering.leaving")  # Operators set its level by this name.
 
 
-class Leaving:
+class ShutdownReport:
     """Made when the stop begins, because the broker gives up its partitions before the last records have arrived."""
 
-    def __init__(self, archive: Archive, replicas: ReplicaManager, copies: Copies, keeper: Keeper) -> None:
-        keeper.leave()
-        self._keeper = keeper
+    def __init__(self, archive: Archive, replicas: ReplicaManager, backups: BackupScheduler, coordinator: ArchiveCoordinator) -> None:
+        coordinator.leave()
+        self._coordinator = coordinator
         self._archive = archive
         self._replicas = replicas
-        self._led = {each: copy.led for each in replicas.hosted() if (copy := copies.of(each)) is not None}
+        self._progress_by_partition = {each: backup.progress for each in replicas.hosted() if (backup := backups.of(each)) is not None}
         # The leaders of the other partitions answer for the records so far.
         self._ends = {each: each.log.log_end_offset for each in replicas.hosted() if each.following and each.following.leader != NO_NODE}
 
@@ -54,21 +54,21 @@ class Leaving:
             return "any of the records: it has not confirmed this cluster's claim"
         if names := [each.name for each in self._replicas.hosted() if self._is_lacking(each)]:
             return f"the last records of {counted(len(names), 'partition')}, such as {min(names)}"
-        if self._keeper.has_urgent_changes:
+        if self._coordinator.has_urgent_changes:
             return "the last changes of topics, configs, ACLs or users"
         return ""
 
-    def _restored_end(self, led: Led) -> Offset:
+    def _restored_end(self, progress: PartitionProgress) -> Offset:
         """A restore has the groups as of the newest moment. The former leader answers for their records from before the election."""
-        if led.name.topic not in OF_GROUPS or not self._archive.history.is_on:
-            return led.archived_end()
-        recorded_end = led.leading.epoch_start_offset if led.recorded is None else led.recorded.end_offset
-        return min(led.archived_end(), recorded_end)
+        if progress.name.topic not in OF_GROUPS or not self._archive.history.is_on:
+            return progress.archived_end()
+        recorded_end = progress.leading.epoch_start_offset if progress.recorded is None else progress.recorded.end_offset
+        return min(progress.archived_end(), recorded_end)
 
     def _is_lacking(self, partition: Partition) -> bool:
         log, topic = partition.log, partition.name.topic
-        if (led := self._led.get(partition)) is not None:
-            return led.mode is not Mode.EXCLUDED and (led.is_outdated or self._restored_end(led) < log.log_end_offset)
+        if (progress := self._progress_by_partition.get(partition)) is not None:
+            return progress.mode is not Mode.EXCLUDED and (progress.is_outdated or self._restored_end(progress) < log.log_end_offset)
         if topic == REMOTE_METADATA_TOPIC or self._ends.get(partition, log.log_start_offset) >= log.log_end_offset:
             return False
         return log.config.remote_storage_enable or not is_excluded(topic, self._archive.settings)

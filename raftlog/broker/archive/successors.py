@@ -14,7 +14,7 @@ from raftlog.broker.archive.checks import sizes_below
 from raftlog.core.archive import records
 from raftlog.core.archive.merging import contains, is_merged, sources_of
 from raftlog.core.archive.objects import MANIFEST, Manifest, key_of, topic_folder
-from raftlog.core.archive.segments import RemoteName, RemoteSegment, SegmentState
+from raftlog.core.archive.segments import ArchiveName, RemoteSegment, SegmentState
 from raftlog.errors import ObjectDamaged, ObjectMissing
 from raftlog.ids import parse_uuid
 from raftlog.storage.stores.limits import MANIFEST_BYTES_MAX, get_limited
@@ -23,7 +23,7 @@ SEGMENTS_PER_BATCH: Final = 50  # Each takes two records.
 ID_CHARACTERS: Final = 22  # At the end of a segment's key.
 
 
-async def replace_by_merged(archive: Archive, name: RemoteName, missing: RemoteSegment) -> None:
+async def replace_by_merged(archive: Archive, name: ArchiveName, missing: RemoteSegment) -> None:
     """Put a merged segment in place of a missing one, if the store has one. Raises StoreError."""
     manifest = await _find_merged(archive, name, missing)
     if manifest is None:
@@ -44,7 +44,7 @@ async def replace_by_merged(archive: Archive, name: RemoteName, missing: RemoteS
         await archive.topic.append(name, [updated(each, state) for each in some for state in states])
 
 
-async def _find_merged(archive: Archive, name: RemoteName, missing: RemoteSegment) -> Manifest | None:
+async def _find_merged(archive: Archive, name: ArchiveName, missing: RemoteSegment) -> Manifest | None:
     """Return the manifest of the last merged segment that begins at or before a missing one, if it has that."""
     folder = f"{topic_folder(name.topic, name.topic_id)}{name.partition}/"
     start_of_key = key_of(name, missing)[:-ID_CHARACTERS]

@@ -15,11 +15,11 @@ from raftlog.broker.archive.checks import KEYS_PER_SLICE, sizes_below
 from raftlog.broker.replication.partitions.reads import LATEST_TIMESTAMP_MS
 from raftlog.core.archive.objects import LOG, MANIFEST, Manifest, key_of, topic_folder
 from raftlog.core.archive.owners import NOT_FOUND, may_take_back, tokens_of
-from raftlog.core.archive.segments import RemoteName, RemoteSegment
+from raftlog.core.archive.segments import ArchiveName, RemoteSegment
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.errors import ObjectDamaged, ObjectMissing
 from raftlog.ids import INTERNAL_TOPICS, NO_NODE, REMOTE_METADATA_TOPIC
-from raftlog.storage.archive.archived_backups import list_copies, read_head
+from raftlog.storage.archive.archived_backups import list_backups, read_head
 from raftlog.storage.archive.archived_cluster import read_owner, read_state
 from raftlog.storage.stores.limits import MANIFEST_BYTES_MAX, get_limited
 from raftlog.text.display import counted, iso_time, size_text
@@ -38,18 +38,18 @@ async def take_losses(archive: Archive, image: MetadataImage) -> list[str]:
         lines.append(f"the backup of the restored cluster {owner.cluster_id}, which has not run")
     elif owner.cluster_id != cluster_id:
         return []  # The request has no effect.
-    is_of_copy = owner.cluster_id == cluster_id and owner.token not in tokens
-    if is_of_copy:
+    is_of_clone = owner.cluster_id == cluster_id and owner.token not in tokens
+    if is_of_clone:
         until = iso_time(owner.written_ms)
         lines.append(f"all that only the other copy of this cluster has archived, until {until}")
         lines += await _unknown_topics(archive, image)
-        lines += await _longer_copies(archive, image)
+        lines += await _longer_backups(archive, image)
     await archive.topic.sync()
     for topic in image.topics.values():
         for index in topic.partitions:
-            name = RemoteName(topic.name, topic.topic_id, index)
+            name = ArchiveName(topic.name, topic.topic_id, index)
             if topic.name != REMOTE_METADATA_TOPIC:
-                lines += await _of_segments(archive, name, is_of_copy=is_of_copy)
+                lines += await _of_segments(archive, name, is_of_clone=is_of_clone)
     return lines
 
 
@@ -63,27 +63,27 @@ async def _unknown_topics(archive: Archive, image: MetadataImage) -> list[str]:
     return [f"{name}: this cluster lacks the topic. It stays in the archive" for name in names]
 
 
-async def _longer_copies(archive: Archive, image: MetadataImage) -> list[str]:
+async def _longer_backups(archive: Archive, image: MetadataImage) -> list[str]:
     """Name the partitions that are not tiered, and that end later in the archive than here."""
     lines = []
-    copies = await list_copies(archive.store)
-    for name in sorted(copies):
+    backups = await list_backups(archive.store)
+    for name in sorted(backups):
         topic = image.topic_by_id(name.topic_id)
         partition = None if topic is None else topic.partitions.get(name.partition)
         if topic is None or partition is None or partition.leader == NO_NODE:
             continue
         with suppress(ObjectDamaged, ObjectMissing):  # A restore can't use such a copy either.
-            head = await read_head(archive.store, name, copies[name], notice=logger.debug)
+            head = await read_head(archive.store, name, backups[name], notice=logger.debug)
             ends = await archive.topic.offsets(topic, [name.partition], LATEST_TIMESTAMP_MS)
             if head is not None and head.end_offset > ends[name.partition]:
                 lines.append(f"{name}: the offsets {ends[name.partition]} to {head.end_offset - 1}")
     return lines
 
 
-async def _of_segments(archive: Archive, name: RemoteName, *, is_of_copy: bool) -> list[str]:
+async def _of_segments(archive: Archive, name: ArchiveName, *, is_of_clone: bool) -> list[str]:
     """Name the remote segments that only the store has, and those that it lacks."""
     known = list(archive.topic.catalog.of(name).finished)
-    if not known and not is_of_copy:
+    if not known and not is_of_clone:
         return []
     folder = f"{topic_folder(name.topic, name.topic_id)}{name.partition}/"
     sizes = await sizes_below(archive, folder)
@@ -95,7 +95,7 @@ async def _of_segments(archive: Archive, name: RemoteName, *, is_of_copy: bool) 
             missing.append(segment)
         if number % KEYS_PER_SLICE == 0:
             await asyncio.sleep(0)
-    lines = await _unknown_segments(archive, name, sizes) if is_of_copy else []
+    lines = await _unknown_segments(archive, name, sizes) if is_of_clone else []
     if missing:
         offsets = f"{missing[0].start_offset} and {missing[-1].end_offset - 1}"
         lines.append(
@@ -105,7 +105,7 @@ async def _of_segments(archive: Archive, name: RemoteName, *, is_of_copy: bool) 
     return lines
 
 
-async def _unknown_segments(archive: Archive, name: RemoteName, sizes: Mapping[str, int]) -> list[str]:
+async def _unknown_segments(archive: Archive, name: ArchiveName, sizes: Mapping[str, int]) -> list[str]:
     """`sizes` has only the manifests of segments that this cluster does not know."""
     keys = [key.removesuffix(MANIFEST) for key in sizes if key.endswith(MANIFEST)]
     if not keys:

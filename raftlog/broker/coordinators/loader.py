@@ -13,7 +13,7 @@ from typing import Any, Final, Generic, cast
 from raftlog.broker.replication.committed import PACKED_BYTES_MAX, CommittedLog, LogChanged
 from raftlog.core.coordinators.shard import AnyShard, Shard, Tenant, TransactionalShard
 from raftlog.core.log.replay.all_records import TransactionEnd, is_next, records_of
-from raftlog.core.log.replay.latest_per_key import KeyedRecord, NewestRecords
+from raftlog.core.log.replay.latest_per_key import KeyedRecord, LatestPerKey
 from raftlog.errors import ApiError, MessageTooLarge
 from raftlog.ids import Offset, ProducerId, TopicPartition
 from raftlog.protocol.batches import NO_PRODUCER_ID, iterate_batches
@@ -116,7 +116,7 @@ class LogLoader(Generic[AnyShard]):
 
     async def load(self, state: Replayed[AnyShard]) -> None:
         """Replay all committed records into a new shard. Raises LogChanged, CorruptMessage, KafkaStorageError, and what the shard does."""
-        newest = NewestRecords(state.end_offset) if self._tenant.newest_only else None
+        newest = LatestPerKey(state.end_offset) if self._tenant.newest_only else None
         self.order.add(state)
         try:
             await self.order.wait_for_turn(state)

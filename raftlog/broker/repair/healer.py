@@ -19,7 +19,7 @@ from raftlog.broker.cluster.controller_channel import ControllerRequests
 from raftlog.broker.repair.hand_over import HandOver
 from raftlog.broker.repair.history import ScrubHistory
 from raftlog.broker.repair.log_repair import LogRepair
-from raftlog.broker.repair.other_copies import OtherCopies
+from raftlog.broker.repair.other_copies import RepairSources
 from raftlog.broker.replication.partitions.hosted import HostedPartitions
 from raftlog.broker.replication.partitions.partition import Partition
 from raftlog.broker.replication.replica_reads import ReplicaReads
@@ -151,14 +151,14 @@ class Healer:
             log.damage.end_outdated()  # It was elected although it is old, so its records are the partition's now.
 
         before = log.damage.ranges
-        copies = OtherCopies(partition, self._hosted, self._reads)
+        sources = RepairSources(partition, self._hosted, self._reads)
         accepted = healing.accepted
         repair = LogRepair(
             partition=partition,
             log=log,
             directory=directory,
             segments=SegmentRepairs(log, self._environment.files, self._environment.clock),
-            copies=copies,
+            sources=sources,
             history=self._history,
             hand_over=HandOver(partition, self._hosted, self._reads, self._controller).once,
             is_caught_up=self._hosted.node_id in state.isr or state.leader == NO_NODE,
@@ -166,7 +166,7 @@ class Healer:
         )
         obstacles = await self._run(repair)
         is_complete = not obstacles
-        obstacles += copies.obstacles.values()
+        obstacles += sources.obstacles.values()
         has_changed = log.damage.ranges != before
         self._note_result(partition, healing, obstacles, has_changed=has_changed)
         # A request to accept a loss ends when it has succeeded, or when `settled` reports a failure.

@@ -25,7 +25,7 @@ from typing import Final
 
 from raftlog.broker.repair.history import ScrubHistory
 from raftlog.broker.repair.lost_markers import LostMarkers
-from raftlog.broker.repair.other_copies import OtherCopies
+from raftlog.broker.repair.other_copies import RepairSources
 from raftlog.broker.replication.partitions.partition import Partition
 from raftlog.core.log.placeholders import Placeholder
 from raftlog.ids import NO_LEADER_EPOCH, NodeId
@@ -55,7 +55,7 @@ class LogRepair:
     log: Log
     directory: LogDirectory
     segments: SegmentRepairs
-    copies: OtherCopies
+    sources: RepairSources
     history: ScrubHistory
     hand_over: Callable[[], Awaitable[None]]  # Lets another replica lead, if this one does.
     is_caught_up: bool  # The replica is in the ISR, or the partition has no leader to catch up with.
@@ -72,7 +72,7 @@ class LogRepair:
 
         if log.damage.ranges and self._needs_whole_copy:
             await self.hand_over()
-            await self._copy_whole()
+            await self._fetch_whole_log()
         if log.damage.ranges and self.accepted:
             await self._give_up_rest()
 
@@ -165,7 +165,7 @@ class LogRepair:
             return False
         for offsets in missing:
             start_offset = max(offsets.start, self.log.log_start_offset)
-            if start_offset >= offsets.stop or await self.copies.has_any(range(start_offset, offsets.stop)):
+            if start_offset >= offsets.stop or await self.sources.has_any(range(start_offset, offsets.stop)):
                 return True
         return False
 
@@ -173,10 +173,10 @@ class LogRepair:
         """Write the segment again, and return the offsets that are still missing."""
         is_accepted = self._is_accepted(self.log.offsets_of(segment))
         how = Replacement(
-            copies=_no_copies if self._needs_whole_copy else self.copies.pieces,
+            copies=_no_copies if self._needs_whole_copy else self.sources.pieces,
             keeps_original=found.problem is not None,
             # A read error may pass. The only replica keeps such a file in use until the operator gives it up.
-            must_be_complete=found.is_unreadable and not self.copies.node_ids and not is_accepted,
+            must_be_complete=found.is_unreadable and not self.sources.node_ids and not is_accepted,
         )
         return await self.segments.replace(segment, how)
 
@@ -209,7 +209,7 @@ class LogRepair:
 
     # --- the whole log ---
 
-    async def _copy_whole(self) -> None:
+    async def _fetch_whole_log(self) -> None:
         """Replace all segments with the batches of one other replica, if one is whole."""
         log = self.log
         source_id = await self._choose_source()
@@ -245,12 +245,12 @@ class LogRepair:
         self._require_damage()
         damage_end_offset = max(found.end_offset for found in log.damage.ranges)
         end_offset = max(damage_end_offset, self.partition.high_watermark)
-        return await self.copies.whole_replica(range(log.log_start_offset, end_offset))
+        return await self.sources.whole_replica(range(log.log_start_offset, end_offset))
 
     async def _replace_segments(self, offsets: range, source_id: NodeId) -> None:
         log = self.log
         how = Replacement(
-            copies=self.copies.only_from(source_id).pieces,
+            copies=self.sources.only_from(source_id).pieces,
             is_copied_whole=True,
             # The source may lack only offsets that were given up, and that this log lacks, too.
             unfound=Placeholder.LOST,

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Iterator
 from typing import Final
 
-from raftlog.broker.replication.partitions.archive_interface import RemoteLogs
+from raftlog.broker.replication.partitions.archive_interface import ArchiveInterface
 from raftlog.broker.replication.partitions.hosted import HostedPartitions
 from raftlog.broker.replication.partitions.partition import Partition
 from raftlog.broker.replication.replica_reads import ReplicaRead, ReplicaReads
@@ -30,7 +30,7 @@ ARCHIVE_READ_BYTES: Final = 256 * 1024
 _LACKS: Final = frozenset({ErrorCode.corrupt_message, ErrorCode.kafka_storage_error, ErrorCode.offset_out_of_range})
 
 
-class OtherCopies:
+class RepairSources:
     """The sources of one attempt to repair a log."""
 
     def __init__(self, partition: Partition, hosted: HostedPartitions, reads: ReplicaReads) -> None:
@@ -79,14 +79,14 @@ class OtherCopies:
         return None, next_offset
 
     async def _from_archive(self, offsets: range) -> list[Salvaged]:
-        remote, partition = self._hosted.remote, self._partition
-        if remote is None or None in self.obstacles:
+        archive, partition = self._hosted.archive, self._partition
+        if archive is None or None in self.obstacles:
             return []
         try:
             if not partition.log.config.remote_storage_enable:
-                return await self._from_archived_copy(remote, offsets)
-            end_offset = min(await remote.copied_end(partition) or 0, offsets.stop)
-            found = await remote.read(
+                return await self._from_backup(archive, offsets)
+            end_offset = min(await archive.copied_end(partition) or 0, offsets.stop)
+            found = await archive.read(
                 partition,
                 offsets.start,
                 size_bytes_max=ARCHIVE_READ_BYTES,
@@ -99,12 +99,12 @@ class OtherCopies:
             self.obstacles[None] = f"the archive can't be read: {error}"
             return []
 
-    async def _from_archived_copy(self, remote: RemoteLogs, offsets: range) -> list[Salvaged]:
+    async def _from_backup(self, archive: ArchiveInterface, offsets: range) -> list[Salvaged]:
         partition = self._partition
-        self._head = self._head or await remote.copy_head(partition)
+        self._head = self._head or await archive.backup_head(partition)
         if self._head is None:
             return []
-        batches = await remote.read_copy(partition, self._head, offsets.start, size_bytes_max=ARCHIVE_READ_BYTES)
+        batches = await archive.read_backup(partition, self._head, offsets.start, size_bytes_max=ARCHIVE_READ_BYTES)
         return [batch for batch in self._without_gaps(batches, offsets.start) if batch.header.base_offset < offsets.stop]
 
     def _without_gaps(self, batches: Buffer, offset: Offset) -> Iterator[Salvaged]:
@@ -207,8 +207,8 @@ class OtherCopies:
         is_still_here = self._partition.log is log and later.next_offset <= log.log_end_offset
         return is_still_here and later.last_epoch == log.epochs.epoch_at(later.next_offset - 1)
 
-    def only_from(self, node_id: NodeId) -> WholeCopy:
-        return WholeCopy(self, node_id)
+    def only_from(self, node_id: NodeId) -> WholeLogReader:
+        return WholeLogReader(self, node_id)
 
     async def read_from(self, node_id: NodeId, offsets: range) -> tuple[list[Salvaged], ReplicaRead]:
         """Return the first batches of one replica, and its response. Raises RepairPostponed."""
@@ -221,11 +221,11 @@ class OtherCopies:
         return batches, found
 
 
-class WholeCopy:
+class WholeLogReader:
     """Reads a compacted log from one replica, from its start on."""
 
-    def __init__(self, copies: OtherCopies, node_id: NodeId) -> None:
-        self._copies = copies
+    def __init__(self, sources: RepairSources, node_id: NodeId) -> None:
+        self._sources = sources
         self._node_id = node_id
         self._purge_count: int | None = None
 
@@ -233,10 +233,10 @@ class WholeCopy:
         """Yield the batches of these offsets, and the offsets that were given up. Raises RepairPostponed."""
         offset: Offset = offsets.start
         while offset < offsets.stop:
-            batches, response = await self._copies.read_from(self._node_id, range(offset, offsets.stop))
+            batches, response = await self._sources.read_from(self._node_id, range(offset, offsets.stop))
             if response.is_given_up:
                 lost = range(offset, min(response.next_offset, offsets.stop))
-                if not await self._copies.has_nothing_at(lost):
+                if not await self._sources.has_nothing_at(lost):
                     raise RepairPostponed(f"broker {self._node_id} has lost offset {offset}")
                 yield lost
                 offset = lost.stop
@@ -244,7 +244,7 @@ class WholeCopy:
             # A value may be copied already, while the tombstone after it is gone now.
             if self._purge_count not in (None, response.purge_count):
                 obstacle = f"broker {self._node_id} has removed tombstones during the copy"
-                self._copies.obstacles[self._node_id] = obstacle
+                self._sources.obstacles[self._node_id] = obstacle
                 raise RepairPostponed(obstacle)
             self._purge_count = response.purge_count
             for batch in batches:

@@ -92,7 +92,7 @@ class RepairService:
             total_bytes=scrubber.total_bytes,
             is_running=scrubber.is_running,
             finished_number=scrubber.finished_number,
-            process_id=self._logs.standing.incarnation_id.hex,
+            process_id=self._logs.log_trust.incarnation_id.hex,
         )
         damage = self.open_damage()
         return ScrubReport(

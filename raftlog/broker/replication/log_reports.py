@@ -1,6 +1,6 @@
 """Tells the controller where this broker's logs of partitions without a leader end, and whether they can be trusted.
 
-The answer to the second question must outlast a crash, so `storage.standing` keeps it on disk:
+The answer to the second question must outlast a crash, so `storage.log_trust` keeps it on disk:
 
 - A log is durable once it is in the ISR and on disk with `flush.messages=1`, until that config changes.
 - A log is doubtful if it was created in the place of a lost one, or comes from an old copy of a disk, until the controller no longer counts
@@ -85,22 +85,22 @@ class LogReports(OccasionalWork):
             is_in_sync = state.leader != NO_NODE and hosted.node_id in state.isr
             if state.leader == NO_NODE:
                 leaderless.append(partition)
-            if name in logs.standing.doubtful and (is_in_sync or hosted.node_id not in (*state.isr, *state.elr, *state.last_known_elr)):
-                logs.standing.doubtful.discard(name)
+            if name in logs.log_trust.untrusted and (is_in_sync or hosted.node_id not in (*state.isr, *state.elr, *state.last_known_elr)):
+                logs.log_trust.untrusted.discard(name)
             if partition.log.config.flush_messages == 1:
-                if name in logs.standing.durable or (is_in_sync and partition.log.flusher.synced_offset >= partition.high_watermark):
+                if name in logs.log_trust.durable or (is_in_sync and partition.log.flusher.synced_offset >= partition.high_watermark):
                     durable.add(name)
                 elif is_in_sync:
                     is_settled = False
                     await self._sync(partition)
-        for name in list(logs.standing.durable | logs.standing.doubtful):
+        for name in list(logs.log_trust.durable | logs.log_trust.untrusted):
             state = hosted.image.partition(name)
             if state is None or hosted.node_id not in state.replicas:
-                logs.standing.doubtful.discard(name)
-            elif name in logs.standing.durable and name not in hosted.by_name and logs.get(name) is not None:
+                logs.log_trust.untrusted.discard(name)
+            elif name in logs.log_trust.durable and name not in hosted.by_name and logs.get(name) is not None:
                 durable.add(name)  # It has no role yet.
-        logs.standing.durable = durable
-        await logs.standing.save()
+        logs.log_trust.durable = durable
+        await logs.log_trust.save()
         return leaderless, is_settled
 
     async def _sync(self, partition: Partition) -> None:
@@ -130,7 +130,7 @@ class LogReports(OccasionalWork):
 
     def _fields(self, partition: Partition) -> dict[str, Any]:
         log, state = partition.log, self._hosted.image.partition(partition.name)
-        is_doubtful = partition.name in self._logs.standing.doubtful
+        is_doubtful = partition.name in self._logs.log_trust.untrusted
         was_in_sync = state is not None and self._hosted.node_id in state.last_known_elr
         return {
             "topic_id": partition.topic_id,
@@ -138,7 +138,7 @@ class LogReports(OccasionalWork):
             "leader_epoch": partition.leader_epoch,
             "last_epoch": log.epochs.epoch_at(log.log_end_offset - 1),
             "end_offset": log.log_end_offset,
-            "was_durable": partition.name in self._logs.standing.durable,
+            "was_durable": partition.name in self._logs.log_trust.durable,
             "is_doubtful": is_doubtful,
             # The controller believes an in-sync log without them, and they cost the most time.
             "last_epochs": [] if was_in_sync and not is_doubtful else _last_epochs(partition),

@@ -19,7 +19,7 @@ from raftlog.broker.replication.leader.fetch_requests import FetchRequests
 from raftlog.broker.replication.leader.fetch_service import Fetch, FetchService
 from raftlog.broker.replication.leader.isr import IsrChanges
 from raftlog.broker.replication.log_reports import LogReports
-from raftlog.broker.replication.partitions.archive_interface import RemoteLogs, require_archive
+from raftlog.broker.replication.partitions.archive_interface import ArchiveInterface, require_archive
 from raftlog.broker.replication.partitions.hosted import HostedPartitions
 from raftlog.broker.replication.partitions.partition import Change, Partition
 from raftlog.broker.replication.partitions.reads import (
@@ -80,7 +80,7 @@ from raftlog.protocol.control_records import encode_end_marker
 from raftlog.protocol.health_report import HealthReport
 from raftlog.protocol.log_ends import DEBUGGING_REPLICA
 from raftlog.storage.compaction.cleaner import LogCleaner
-from raftlog.storage.directories.hung_disks import DiskWatch
+from raftlog.storage.directories.hung_disks import HungDiskWatch
 
 if TYPE_CHECKING:
     from raftlog.storage.directories.directory import LogDirectory
@@ -133,7 +133,7 @@ class ReplicaManager:
             environment, settings, self._hosted, self.login, self._throttles.following, self.aside, self.replica_reads, self.storage_failed
         )
         self._syncs = DiskSyncs(self._synced, self.storage_failed)
-        self.disks = DiskWatch(environment, settings, logs.directories)
+        self.disks = HungDiskWatch(environment, settings, logs.directories)
         self.resignation = Resignation(self.disks, self._hosted)
         self.reports = LogReports(controller, logs, self._hosted)
         self._roles = ReplicaRoles(
@@ -155,7 +155,7 @@ class ReplicaManager:
 
     def registered(self, broker_epoch: BrokerEpoch) -> None:
         """Act under this epoch from now on."""
-        self._hosted.own_broker_epoch = self._logs.standing.broker_epoch = broker_epoch
+        self._hosted.own_broker_epoch = self._logs.log_trust.broker_epoch = broker_epoch
 
     def set_isolation_check(self, is_cut_off: Callable[[], bool]) -> None:
         """While `is_cut_off()` is True, an offset after the log end is not an error: a new leader may have it."""
@@ -166,13 +166,13 @@ class ReplicaManager:
         return self._hosted
 
     @property
-    def remote(self) -> RemoteLogs | None:
+    def archive(self) -> ArchiveInterface | None:
         """The records in the archive, or None if this broker has none."""
-        return self._hosted.remote
+        return self._hosted.archive
 
-    def use_archive(self, remote: RemoteLogs) -> None:
-        self._hosted.remote = remote
-        self._fetch_service.use_archive(remote)
+    def use_archive(self, archive: ArchiveInterface) -> None:
+        self._hosted.archive = archive
+        self._fetch_service.use_archive(archive)
 
     @property
     def is_cut_off(self) -> bool:
@@ -415,7 +415,7 @@ class ReplicaManager:
         NotLeaderOrFollower. Raises InvalidTopic for an internal topic unless its coordinator asks (`internal`), PolicyViolation,
         OffsetOutOfRange. Source: KIP-107.
         """
-        if (partition.topic in INTERNAL_TOPICS and not internal) or (partition.topic == REMOTE_METADATA_TOPIC and self.remote is not None):
+        if (partition.topic in INTERNAL_TOPICS and not internal) or (partition.topic == REMOTE_METADATA_TOPIC and self.archive is not None):
             raise InvalidTopic(f"records of the internal topic {partition.topic} can't be deleted by clients")
         return self._hosted.find(partition).delete_records(offset, timeout_ms=timeout_ms, brokers=self.image.brokers)
 
@@ -461,7 +461,7 @@ class ReplicaManager:
         partition = self._hosted.by_topic(topic).get(index)
         return None if partition is None or partition.leading is None else partition
 
-    def require_led(self, topic: TopicName | TopicId, index: int) -> Partition:
+    def require_leader(self, topic: TopicName | TopicId, index: int) -> Partition:
         """Return a partition that this broker leads."""
         partition = self.led(topic, index)
         if partition is None:
@@ -537,8 +537,8 @@ class ReplicaManager:
         try:
             if timestamp_ms in (LATEST_TIERED_TIMESTAMP_MS, EARLIEST_PENDING_UPLOAD_TIMESTAMP_MS):
                 return await self._tiered_end(hosted, is_last=timestamp_ms == LATEST_TIERED_TIMESTAMP_MS)
-            is_remote = log.config.remote_storage_enable and (self.remote is not None or log.earliest_offset < log.log_start_offset)
-            search = (lambda *asked: require_archive(self.remote, hosted).find_time(*asked)) if is_remote else None
+            is_remote = log.config.remote_storage_enable and (self.archive is not None or log.earliest_offset < log.log_start_offset)
+            search = (lambda *asked: require_archive(self.archive, hosted).find_time(*asked)) if is_remote else None
             return await hosted.list_offset(timestamp_ms, isolation=isolation, is_follower=replica_id >= 0, search=search)
         except StoreError as error:
             raise KafkaStorageError(str(error)) from error
@@ -551,7 +551,7 @@ class ReplicaManager:
         """Return the last offset in the archive, or the first one that is not there. Raises StoreError. Source: KIP-1005, KIP-1023."""
         offset = UNKNOWN_OFFSET
         if partition.log.config.remote_storage_enable:
-            end_offset = await require_archive(self.remote, partition).copied_end(partition)
+            end_offset = await require_archive(self.archive, partition).copied_end(partition)
             if end_offset is not None:
                 offset = end_offset - 1 if is_last else end_offset
             elif not is_last:

@@ -114,7 +114,7 @@ class ReplicaRoles:
         self._config_of = lru_cache(CONFIGS_KEPT_MAX)(self._resolve)
         self._listeners: dict[TopicName, list[tuple[OnElected, OnResigned, OnFollows]]] = defaultdict(list)
         for directory in logs.directories:
-            directory.departures.on_gone = self._unblock
+            directory.deferred_renames.on_gone = self._unblock
 
     def apply(self, image: MetadataImage, delta: MetadataDelta | None) -> None:
         """Take the role that `image` gives this broker in each partition.

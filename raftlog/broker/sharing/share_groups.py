@@ -171,13 +171,13 @@ class ShareGroups:
         return done
 
     def _open(self, key: SharePartition) -> SharePartitionLeader:
-        """Return a share partition, which may have to load its state first. Raises as `ReplicaManager.require_led`."""
+        """Return a share partition, which may have to load its state first. Raises as `ReplicaManager.require_leader`."""
         known = self._partitions.get(key)
         if known is not None:
             if known.is_current:
                 return known
             self._drop(known)
-        partition = self._replicas.require_led(key.topic_id, key.partition)
+        partition = self._replicas.require_leader(key.topic_id, key.partition)
         if key.group_id not in self.counts and len(self.counts) >= GROUPS_COUNTED_MAX:
             del self.counts[next(iter(self.counts))]
         opened = self._partitions[key] = SharePartitionLeader(
@@ -195,7 +195,7 @@ class ShareGroups:
         """Return a share partition that members have used. Raises UnknownTopicOrPartition, NotLeaderOrFollower and others."""
         known = self._partitions.get(key)
         if known is None:
-            self._replicas.require_led(key.topic_id, key.partition)
+            self._replicas.require_leader(key.topic_id, key.partition)
             raise UnknownTopicOrPartition(f"no member of {key.group_id} fetches partition {key.partition} of topic {key.topic_id} here")
         return known
 

@@ -15,20 +15,20 @@ from msgspec import Struct
 
 from raftlog.core.archive.envelope import StoredOffset, pack, unpack
 from raftlog.core.archive.objects import INDEXES, LOG, MANIFEST, topic_folder, topic_of
-from raftlog.core.archive.segments import RemoteName
+from raftlog.core.archive.segments import ArchiveName
 from raftlog.core.log.epochs import EpochCache
 from raftlog.environment import Buffer
 from raftlog.errors import ObjectDamaged
 from raftlog.ids import LeaderEpoch, Offset
 
-COPIES: Final = "raftlog/copies/"
+BACKUPS: Final = "raftlog/copies/"
 HEAD: Final = ".head"
 VERSION: Final = 1
 MERGED_PIECES_MIN: Final = 16
 MERGED_GROWTH_MIN: Final = 8  # A piece is uploaded again only as a part of one that is so many times as large.
 
 _SUFFIXES: Final = "|".join(map(re.escape, (HEAD, LOG, INDEXES, MANIFEST)))
-_KEY: Final = re.compile(re.escape(COPIES) + "([^/]+/)([0-9]{1,10})/([0-9]{10})-([0-9]{10})-([0-9]{20})(" + _SUFFIXES + ")")
+_KEY: Final = re.compile(re.escape(BACKUPS) + "([^/]+/)([0-9]{1,10})/([0-9]{10})-([0-9]{10})-([0-9]{20})(" + _SUFFIXES + ")")
 
 
 class Stamp(NamedTuple):
@@ -80,9 +80,9 @@ class Head(Struct, frozen=True, kw_only=True):
         return pack(self, version=VERSION)
 
     @classmethod
-    def decode(cls, name: RemoteName, stamp: Stamp, content: Buffer) -> Head:
+    def decode(cls, name: ArchiveName, stamp: Stamp, content: Buffer) -> Head:
         """Raises ObjectDamaged, NewerFormat."""
-        key = copy_key(name, stamp) + HEAD
+        key = backup_key(name, stamp) + HEAD
         head = unpack(key, content, cls, version=VERSION)
         if head.stamp != stamp:
             raise ObjectDamaged(f"{key} in the archive is damaged: it has the content of another object")
@@ -107,22 +107,22 @@ class Head(Struct, frozen=True, kw_only=True):
         )
 
 
-def copy_folder(name: RemoteName) -> str:
-    return f"{COPIES}{topic_folder(name.topic, name.topic_id)}{name.partition}/"
+def backup_folder(name: ArchiveName) -> str:
+    return f"{BACKUPS}{topic_folder(name.topic, name.topic_id)}{name.partition}/"
 
 
-def copy_key(name: RemoteName, stamp: Stamp) -> str:
+def backup_key(name: ArchiveName, stamp: Stamp) -> str:
     """Return the key of a head or a piece, without its suffix."""
-    return f"{copy_folder(name)}{stamp.generation:010d}-{stamp.leader_epoch:010d}-{stamp.counter:020d}"
+    return f"{backup_folder(name)}{stamp.generation:010d}-{stamp.leader_epoch:010d}-{stamp.counter:020d}"
 
 
-def parse_key(key: str) -> tuple[RemoteName, Stamp, str] | None:
+def parse_key(key: str) -> tuple[ArchiveName, Stamp, str] | None:
     """Return the partition, the stamp and the suffix of an object, or None if it is not part of a copy."""
     match = _KEY.fullmatch(key)
     topic = None if match is None else topic_of(match[1])
     if match is None or topic is None:
         return None
-    return RemoteName(*topic, int(match[2])), Stamp(int(match[3]), int(match[4]), int(match[5])), match[6]
+    return ArchiveName(*topic, int(match[2])), Stamp(int(match[3]), int(match[4]), int(match[5])), match[6]
 
 
 def head_stamps(listing: Listing) -> list[Stamp]:

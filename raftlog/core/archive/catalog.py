@@ -16,7 +16,7 @@ from zlib import crc32
 import msgspec
 
 from raftlog.core.archive.records import RemoteRecord, SegmentAdded, SegmentUpdated, decode
-from raftlog.core.archive.segments import RemoteName, RemotePartition, RemoteSegment, SegmentState
+from raftlog.core.archive.segments import ArchiveName, RemotePartition, RemoteSegment, SegmentState
 from raftlog.environment import Buffer
 from raftlog.ids import NO_LEADER_EPOCH, NO_UUID, LeaderEpoch, Offset, TopicId
 from raftlog.protocol.batches import iterate_batches, iterate_records
@@ -43,7 +43,7 @@ class _Head(msgspec.Struct, array_like=True):
 
 
 class _Chunk(msgspec.Struct, array_like=True):
-    name: RemoteName
+    name: ArchiveName
     finished: list[RemoteSegment]
     unfinished: list[tuple[RemoteSegment, SegmentState]] = []
     deleted_ends: dict[LeaderEpoch, Offset] = {}
@@ -55,9 +55,9 @@ class Catalog:
     def __init__(self, topic_id: TopicId = NO_UUID) -> None:
         self.topic_id = topic_id
         self.positions: dict[int, Position] = {}
-        self.partitions: dict[RemoteName, RemotePartition] = {}
+        self.partitions: dict[ArchiveName, RemotePartition] = {}
 
-    def of(self, name: RemoteName) -> RemotePartition:
+    def of(self, name: ArchiveName) -> RemotePartition:
         """Return the segments of a partition. An empty result may not get later ones."""
         return self.partitions.get(name) or RemotePartition(name)
 
@@ -91,7 +91,7 @@ class Catalog:
         elif isinstance(record, SegmentUpdated):
             self.of(record.segment_id.name).update(record.segment_id.id.bytes, SegmentState(record.state))
 
-    def _known(self, name: RemoteName) -> RemotePartition:
+    def _known(self, name: ArchiveName) -> RemotePartition:
         if name not in self.partitions:
             self.partitions[name] = RemotePartition(name)
         return self.partitions[name]

@@ -152,14 +152,14 @@ def contains(merged: RemoteSegment, segment: RemoteSegment) -> bool:
     )
 
 
-def merged_segment(sources: Sequence[RemoteSegment], *, chance: bytes) -> RemoteSegment:
-    """Describe the segment with the batches of adjacent ones. `chance` has 16 random bytes."""
+def merged_segment(sources: Sequence[RemoteSegment], *, random_bytes: bytes) -> RemoteSegment:
+    """Describe the segment with the batches of adjacent ones. `random_bytes` has 16 random bytes."""
     epochs: dict[LeaderEpoch, Offset] = {}
     for source in sources:
         for epoch, start_offset in source.epochs:
             epochs.setdefault(epoch, start_offset)
     return RemoteSegment(
-        id=chance[: -len(MERGED_SUFFIX)] + MERGED_SUFFIX,
+        id=random_bytes[: -len(MERGED_SUFFIX)] + MERGED_SUFFIX,
         start_offset=sources[0].start_offset,
         end_offset=sources[-1].end_offset,
         size_bytes=sum(source.size_bytes for source in sources),

@@ -18,7 +18,7 @@ import msgspec
 from msgspec import Struct
 
 from raftlog.core.archive.envelope import StoredOffset
-from raftlog.core.archive.segments import RemoteName, RemoteSegment
+from raftlog.core.archive.segments import ArchiveName, RemoteSegment
 from raftlog.core.log.transactions import AbortedTransaction
 from raftlog.environment import Buffer
 from raftlog.ids import NodeId, Offset, TopicId, TopicName, format_uuid, parse_uuid
@@ -54,7 +54,7 @@ def topic_of(key: str) -> tuple[TopicName, TopicId] | None:
     return None if match is None else (match[1], parse_uuid(match[2]))
 
 
-def key_of(name: RemoteName, segment: RemoteSegment) -> str:
+def key_of(name: ArchiveName, segment: RemoteSegment) -> str:
     """Return the key of a segment's objects, without their suffix."""
     return f"{topic_folder(name.topic, name.topic_id)}{name.partition}/{segment.start_offset:020d}-{format_uuid(UUID(bytes=segment.id))}"
 
@@ -151,11 +151,11 @@ class Manifest(Struct, frozen=True, rename="camel", omit_defaults=True):
         """The size of `.indexes`."""
         return max(each.position + each.size for each in msgspec.structs.astuple(self.segment_indexes) if each is not None)  # type: ignore[no-any-return]
 
-    def described(self) -> tuple[RemoteName, RemoteSegment]:
+    def described(self) -> tuple[ArchiveName, RemoteSegment]:
         """Return the segment as `__remote_log_metadata` has it. Raises ValueError."""
         found = self.remote_log_segment_metadata
         partition, segment_id = found.remote_log_segment_id.topic_id_partition, parse_uuid(found.remote_log_segment_id.id).bytes
-        name = RemoteName(partition.topic_partition.topic, parse_uuid(partition.topic_id), partition.topic_partition.partition)
+        name = ArchiveName(partition.topic_partition.topic, parse_uuid(partition.topic_id), partition.topic_partition.partition)
         size_bytes, epochs = self.chunk_index.original_file_size, tuple(sorted(found.segment_leader_epochs.items()))
         offsets = (found.start_offset, found.end_offset + 1)
         return name, RemoteSegment(segment_id, *offsets, size_bytes, found.max_timestamp_ms, found.event_timestamp_ms, epochs)
@@ -201,7 +201,7 @@ class Indexes(NamedTuple):
 
 
 def encode_objects(
-    name: RemoteName, segment: RemoteSegment, indexes: Indexes, blocks: tuple[int, ...], *, broker_id: NodeId, generation: int | None = None
+    name: ArchiveName, segment: RemoteSegment, indexes: Indexes, blocks: tuple[int, ...], *, broker_id: NodeId, generation: int | None = None
 ) -> tuple[bytes, bytes]:
     """Return the content of `.indexes` and of the manifest. `blocks` are the checksums of the log."""
     content, ranges, position = b"".join(indexes), [], 0

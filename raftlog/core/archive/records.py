@@ -13,7 +13,7 @@ from typing import Annotated, Any, Final, TypeAlias
 
 from msgspec import Struct
 
-from raftlog.core.archive.segments import RemoteName, RemoteSegment, SegmentState
+from raftlog.core.archive.segments import ArchiveName, RemoteSegment, SegmentState
 from raftlog.ids import NodeId
 from raftlog.protocol.declarations import Bool, Bytes, Int8, Int32, Int64, Layout, String, Uuid, Versions
 from raftlog.protocol.primitives import UNREADABLE
@@ -35,8 +35,8 @@ class SegmentId(Struct, frozen=True):
     id: Uuid
 
     @property
-    def name(self) -> RemoteName:
-        return RemoteName(self.partition.name, self.partition.id, self.partition.partition)
+    def name(self) -> ArchiveName:
+        return ArchiveName(self.partition.name, self.partition.id, self.partition.partition)
 
 
 class EpochEntry(Struct, frozen=True):
@@ -90,7 +90,7 @@ _TYPES: Final = (SegmentAdded, SegmentUpdated, PartitionDeleted)
 _LAYOUTS: Final[Mapping[bytes, Layout[Any]]] = {bytes((FRAME_VERSION, number, 0)): Layout(cls, 0) for number, cls in enumerate(_TYPES)}
 
 
-def added(name: RemoteName, segment: RemoteSegment, *, broker_id: NodeId, has_aborted: bool) -> SegmentAdded:
+def added(name: ArchiveName, segment: RemoteSegment, *, broker_id: NodeId, has_aborted: bool) -> SegmentAdded:
     return SegmentAdded(
         segment_id=_segment_id(name, segment),
         start_offset=segment.start_offset,
@@ -104,11 +104,11 @@ def added(name: RemoteName, segment: RemoteSegment, *, broker_id: NodeId, has_ab
     )
 
 
-def updated(name: RemoteName, segment: RemoteSegment, state: SegmentState, *, broker_id: NodeId, now_ms: int) -> SegmentUpdated:
+def updated(name: ArchiveName, segment: RemoteSegment, state: SegmentState, *, broker_id: NodeId, now_ms: int) -> SegmentUpdated:
     return SegmentUpdated(segment_id=_segment_id(name, segment), broker_id=broker_id, event_timestamp_ms=now_ms, state=state.value)
 
 
-def _segment_id(name: RemoteName, segment: RemoteSegment) -> SegmentId:
+def _segment_id(name: ArchiveName, segment: RemoteSegment) -> SegmentId:
     return SegmentId(PartitionEntry(*name), uuid.UUID(bytes=segment.id))
 
 
@@ -130,7 +130,7 @@ def decode(value: bytes) -> RemoteRecord:
     return record
 
 
-def metadata_partition(name: RemoteName, partition_count: int) -> int:
+def metadata_partition(name: ArchiveName, partition_count: int) -> int:
     """Return the partition of `__remote_log_metadata` for a log: murmur2 of Java's hash of the topic id's two halves and the index."""
     code = 1
     for half in reversed(struct.unpack(">QQ", name.topic_id.bytes)):

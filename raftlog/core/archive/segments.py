@@ -34,7 +34,7 @@ class SegmentState(enum.IntEnum):
     DELETE_FINISHED = 3
 
 
-class RemoteName(NamedTuple):
+class ArchiveName(NamedTuple):
     """A partition as the archive names it. The id tells topics of the same name apart."""
 
     topic: TopicName
@@ -95,7 +95,7 @@ class RemotePartition:
 
     __slots__ = ("_finished_by_id", "_offsets_max", "deleted_ends", "end_offset_max", "finished", "mark_count", "name", "removal_count", "unfinished")
 
-    def __init__(self, name: RemoteName) -> None:
+    def __init__(self, name: ArchiveName) -> None:
         self.name = name
         self.finished: list[RemoteSegment] = []  # Ordered by their start offsets. Only these may be read.
         self.unfinished: dict[bytes, tuple[RemoteSegment, SegmentState]] = {}  # Their copy or their deletion has started.

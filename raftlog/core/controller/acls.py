@@ -5,7 +5,7 @@ from __future__ import annotations
 import uuid
 from typing import Any, Final
 
-from raftlog.core.controller.placement import Chance
+from raftlog.core.controller.placement import Rng
 from raftlog.core.controller.topics import new_uuid
 from raftlog.core.decision import Decision
 from raftlog.core.metadata import records as r
@@ -20,7 +20,7 @@ _OPERATIONS: Final = frozenset(Operation) - {Operation.UNKNOWN, Operation.ANY}
 _RESOURCE_TYPES: Final = frozenset(ResourceType) - {ResourceType.UNKNOWN, ResourceType.ANY}
 
 
-def decide_create_acls(image: MetadataImage, request: Any, *, chance: Chance) -> Decision[r.MetadataRecord, dict[str, Any]]:
+def decide_create_acls(image: MetadataImage, request: Any, *, rng: Rng) -> Decision[r.MetadataRecord, dict[str, Any]]:
     """Decide CreateAcls. An ACL that exists already is a success. Raises RecordListTooLarge."""
     if len(request.creations) > RECORDS_MAX:
         raise RecordListTooLarge(f"more than {RECORDS_MAX} ACLs in one request")
@@ -33,7 +33,7 @@ def decide_create_acls(image: MetadataImage, request: Any, *, chance: Chance) ->
             results.append({"error_code": error.code, "error_message": str(error)})
             continue
         acl = r.AccessControlEntryRecord(
-            id=new_uuid(chance),
+            id=new_uuid(rng),
             resource_type=creation.resource_type,
             resource_name=creation.resource_name,
             pattern_type=creation.resource_pattern_type,

@@ -24,7 +24,7 @@ from raftlog.errors import InvalidReplicationFactor
 from raftlog.ids import NodeId
 
 
-class Chance(Protocol):
+class Rng(Protocol):
     """A source of random numbers, such as `random.Random`."""
 
     def random(self) -> float: ...
@@ -43,7 +43,7 @@ class _Rack(Struct):
         return _rotated(self.unfenced, self.start) + _rotated(self.fenced, self.start)
 
 
-def place(image: MetadataImage, *, partitions: int, replication_factor: int, chance: Chance) -> Generator[None, None, list[tuple[NodeId, ...]]]:
+def place(image: MetadataImage, *, partitions: int, replication_factor: int, rng: Rng) -> Generator[None, None, list[tuple[NodeId, ...]]]:
     """Return the replicas of each new partition, the preferred leader first. Yield after each few.
 
     Raises InvalidReplicationFactor if the factor is not positive, if there are too few brokers or machines, or if all are fenced or cordoned.
@@ -66,7 +66,7 @@ def place(image: MetadataImage, *, partitions: int, replication_factor: int, cha
             cause = f"all log directories on {present - machines} of the {present} machines are cordoned"
         raise InvalidReplicationFactor(f"The target replication factor of {replication_factor} cannot be reached because {cause}.")
     if machines < len(usable):
-        return (yield from _place_on_machines(image, usable, partitions=partitions, replication_factor=replication_factor, chance=chance))
+        return (yield from _place_on_machines(image, usable, partitions=partitions, replication_factor=replication_factor, rng=rng))
     load = {broker.node_id: list(image.load(broker.node_id)) for broker in usable}
     placements: list[tuple[NodeId, ...]] = []
     racks: list[_Rack] = []
@@ -76,7 +76,7 @@ def place(image: MetadataImage, *, partitions: int, replication_factor: int, cha
         # partitions have different followers and spread over many brokers if it fails.
         round_number, turn = divmod(index, len(unfenced))
         if turn == 0:
-            rank = {broker.node_id: -rank[broker.node_id] if round_number % 2 else chance.random() for broker in usable}
+            rank = {broker.node_id: -rank[broker.node_id] if round_number % 2 else rng.random() for broker in usable}
             racks = _racks(usable, {node_id: (weights[1], weights[2], rank[node_id]) for node_id, weights in load.items()})
         replicas = _place_one(racks, turn, replication_factor)
         placements.append(replicas)
@@ -89,7 +89,7 @@ def place(image: MetadataImage, *, partitions: int, replication_factor: int, cha
 
 
 def _place_on_machines(
-    image: MetadataImage, usable: Sequence[Broker], *, partitions: int, replication_factor: int, chance: Chance
+    image: MetadataImage, usable: Sequence[Broker], *, partitions: int, replication_factor: int, rng: Rng
 ) -> Generator[None, None, list[tuple[NodeId, ...]]]:
     """Return the replicas of each partition, each on another machine.
 
@@ -103,9 +103,9 @@ def _place_on_machines(
     led, hosted = dict.fromkeys(machines, 0), dict.fromkeys(machines, 0)
     leaders = _Ranking(
         [node_id for node_id in machines if node_id not in fenced],
-        lambda node_id: (led[node_id], earlier[node_id].preferred, hosted[node_id], earlier[node_id].replicas, chance.random()),
+        lambda node_id: (led[node_id], earlier[node_id].preferred, hosted[node_id], earlier[node_id].replicas, rng.random()),
     )
-    followers = _Ranking(machines, lambda node_id: (node_id in fenced, hosted[node_id], earlier[node_id].replicas, chance.random()))
+    followers = _Ranking(machines, lambda node_id: (node_id in fenced, hosted[node_id], earlier[node_id].replicas, rng.random()))
 
     def next_follower(replicas: Sequence[NodeId]) -> NodeId:
         """Return the first broker on a free machine, in a rack with the fewest of these replicas."""

@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 from msgspec.structs import replace
 
 from raftlog.config.node import Settings
-from raftlog.core.controller.placement import Chance
+from raftlog.core.controller.placement import Rng
 from raftlog.core.controller.topics import new_uuid
 from raftlog.core.decision import Decision
 from raftlog.core.metadata import records as r
@@ -43,7 +43,7 @@ class TokenContext(NamedTuple):
         return self.settings.delegation_token_secret_key
 
 
-def decide_create_token(image: MetadataImage, request: Any, context: TokenContext, *, chance: Chance) -> Decision[r.MetadataRecord, dict[str, Any]]:
+def decide_create_token(image: MetadataImage, request: Any, context: TokenContext, *, rng: Rng) -> Decision[r.MetadataRecord, dict[str, Any]]:
     """Decide CreateDelegationToken. Raises ApiError."""
     secret, now_ms, settings, requester = context.secret, context.now_ms, context.settings, context.principal
     owner = Principal(getattr(request, "owner_principal_type", None) or USER, getattr(request, "owner_principal_name", None) or "")
@@ -59,7 +59,7 @@ def decide_create_token(image: MetadataImage, request: Any, context: TokenContex
         issue_timestamp=now_ms,
         max_timestamp=now_ms + lifetime_ms,
         expiration_timestamp=now_ms + min(lifetime_ms, settings.delegation_token_expiry_time_ms),
-        token_id=str(new_uuid(chance)),
+        token_id=str(new_uuid(rng)),
     )
     return Decision([token], describe_token(token, secret) | {"error_code": 0})
 

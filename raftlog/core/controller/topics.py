@@ -16,7 +16,7 @@ from raftlog.config.node import Settings
 from raftlog.config.topic import KEYS, check, check_together
 from raftlog.config.types import text_of
 from raftlog.core.controller import archive
-from raftlog.core.controller.placement import Chance, place
+from raftlog.core.controller.placement import Rng, place
 from raftlog.core.decision import Deciding, Decision, gathered
 from raftlog.core.metadata import records as r
 from raftlog.core.metadata.configs import BrokerConfigs, ConfigSource
@@ -61,7 +61,7 @@ def check_topic_name(name: TopicName) -> None:
         raise InvalidTopic(f"Topic name is invalid: {problem}")
 
 
-def decide_create_topics(image: MetadataImage, request: Any, *, settings: Settings, chance: Chance) -> Deciding[r.MetadataRecord, dict[str, Any]]:
+def decide_create_topics(image: MetadataImage, request: Any, *, settings: Settings, rng: Rng) -> Deciding[r.MetadataRecord, dict[str, Any]]:
     """Decide CreateTopics. Replicas are placed as if the topics were created one after the other."""
     counts = Counter(topic.name for topic in request.topics)
     records: list[r.MetadataRecord] = []
@@ -78,7 +78,7 @@ def decide_create_topics(image: MetadataImage, request: Any, *, settings: Settin
         try:
             if counts[topic.name] > 1:
                 raise InvalidRequest("Duplicate topic name.")
-            created, result = yield from _create(working, topic, settings=settings, in_force=in_force, defaults=defaults, chance=chance)
+            created, result = yield from _create(working, topic, settings=settings, in_force=in_force, defaults=defaults, rng=rng)
         except ApiError as error:
             results.append({"name": topic.name, **_failure(error)})
             continue
@@ -94,16 +94,16 @@ def decide_create_topics(image: MetadataImage, request: Any, *, settings: Settin
 
 
 def _create(
-    image: MetadataImage, topic: Any, *, settings: Settings, in_force: Settings, defaults: Sequence[dict[str, Any]], chance: Chance
+    image: MetadataImage, topic: Any, *, settings: Settings, in_force: Settings, defaults: Sequence[dict[str, Any]], rng: Rng
 ) -> Generator[None, None, tuple[list[r.MetadataRecord], dict[str, Any]]]:
     """Return the records of a new topic and its part of the reply. `defaults` are the configs of a topic without overrides."""
     _check_new_name(image, topic.name)
     configs = archive.with_default(image, in_force, topic.name, _checked_configs(topic.configs))
     archive.check_configs(image, in_force, topic.name, before={}, after=configs)
     manual = bool(topic.assignments)
-    placements = yield from _manual_assignments(image, topic) if manual else _automatic_assignments(image, topic, settings=settings, chance=chance)
+    placements = yield from _manual_assignments(image, topic) if manual else _automatic_assignments(image, topic, settings=settings, rng=rng)
     partitions = yield from gathered(_new_partition(image, replicas) for replicas in placements)
-    topic_id = new_uuid(chance)
+    topic_id = new_uuid(rng)
     records: list[r.MetadataRecord] = [r.TopicRecord(name=topic.name, topic_id=topic_id)]
     for name, value in configs.items():
         records.append(r.ConfigRecord(resource_type=r.RESOURCE_TOPIC, resource_name=topic.name, name=name, value=value))
@@ -192,9 +192,7 @@ def _effective_configs(defaults: Sequence[dict[str, Any]], overrides: dict[str, 
     return [entry | changed[entry["name"]] if entry["name"] in changed else entry for entry in defaults]
 
 
-def _automatic_assignments(
-    image: MetadataImage, topic: Any, *, settings: Settings, chance: Chance
-) -> Generator[None, None, list[tuple[NodeId, ...]]]:
+def _automatic_assignments(image: MetadataImage, topic: Any, *, settings: Settings, rng: Rng) -> Generator[None, None, list[tuple[NodeId, ...]]]:
     factor, partitions = topic.replication_factor, topic.num_partitions
     if factor < -1 or factor == 0:
         raise InvalidReplicationFactor("Replication factor must be larger than 0, or -1 to use the default value.")
@@ -204,12 +202,12 @@ def _automatic_assignments(
     partitions = settings.num_partitions if partitions == -1 else partitions
     if partitions > PARTITIONS_PER_REQUEST_MAX:
         raise error_for(ErrorCode.policy_violation, "Excessively large number of partitions per request.")
-    return (yield from _placed(image, partitions=partitions, factor=factor, chance=chance))
+    return (yield from _placed(image, partitions=partitions, factor=factor, rng=rng))
 
 
-def _placed(image: MetadataImage, *, partitions: int, factor: int, chance: Chance) -> Generator[None, None, list[tuple[NodeId, ...]]]:
+def _placed(image: MetadataImage, *, partitions: int, factor: int, rng: Rng) -> Generator[None, None, list[tuple[NodeId, ...]]]:
     try:
-        return (yield from place(image, partitions=partitions, replication_factor=factor, chance=chance))
+        return (yield from place(image, partitions=partitions, replication_factor=factor, rng=rng))
     except InvalidReplicationFactor as error:
         raise InvalidReplicationFactor(f"Unable to replicate the partition {factor} time(s): {error}") from None
 
@@ -292,10 +290,10 @@ def default_directory(image: MetadataImage, node_id: NodeId) -> uuid.UUID:
     return directories[0] if len(directories) == 1 else DIRECTORY_UNASSIGNED
 
 
-def new_uuid(chance: Chance) -> uuid.UUID:
+def new_uuid(rng: Rng) -> uuid.UUID:
     """Return a random id. Its base64 form does not begin with '-', so that command lines don't take it for an option."""
     while True:
-        candidate = uuid.UUID(int=chance.getrandbits(128), version=4)
+        candidate = uuid.UUID(int=rng.getrandbits(128), version=4)
         if candidate.int >= RESERVED_UUIDS_MAX and candidate.int >> 122 != 62:
             return candidate
 
@@ -345,7 +343,7 @@ def _to_delete(image: MetadataImage, name: TopicName | None, topic_id: TopicId, 
     raise UnknownTopicOrPartition("This server does not host this topic-partition.")
 
 
-def decide_create_partitions(image: MetadataImage, request: Any, *, chance: Chance) -> Deciding[r.MetadataRecord, dict[str, Any]]:
+def decide_create_partitions(image: MetadataImage, request: Any, *, rng: Rng) -> Deciding[r.MetadataRecord, dict[str, Any]]:
     counts = Counter(topic.name for topic in request.topics)
     records: list[r.MetadataRecord] = []
     results = []
@@ -354,7 +352,7 @@ def decide_create_partitions(image: MetadataImage, request: Any, *, chance: Chan
         try:
             if counts[asked.name] > 1:
                 raise InvalidRequest("Duplicate topic name.")
-            added = yield from _add_partitions(image, asked, chance)
+            added = yield from _add_partitions(image, asked, rng)
         except ApiError as error:
             results.append({"name": asked.name, **_failure(error)})
             continue
@@ -363,7 +361,7 @@ def decide_create_partitions(image: MetadataImage, request: Any, *, chance: Chan
     return Decision([] if request.validate_only else records, {"results": results})
 
 
-def _add_partitions(image: MetadataImage, asked: Any, chance: Chance) -> Generator[None, None, Sequence[r.MetadataRecord]]:
+def _add_partitions(image: MetadataImage, asked: Any, rng: Rng) -> Generator[None, None, Sequence[r.MetadataRecord]]:
     topic: Topic | None = image.topics.get(asked.name)
     if topic is None:
         raise UnknownTopicOrPartition("This server does not host this topic-partition.")
@@ -377,7 +375,7 @@ def _add_partitions(image: MetadataImage, asked: Any, chance: Chance) -> Generat
         raise error_for(ErrorCode.policy_violation, "Excessively large number of partitions per request.")
     factor = len(next(iter(topic.partitions.values())).target_replicas)  # Without those that a reassignment only removes later.
     if asked.assignments is None:
-        placements = yield from _placed(image, partitions=asked.count - present, factor=factor, chance=chance)
+        placements = yield from _placed(image, partitions=asked.count - present, factor=factor, rng=rng)
     else:
         if len(asked.assignments) != asked.count - present:
             raise InvalidReplicaAssignment(

@@ -1,6 +1,6 @@
 """Which records of a compacted log stay: the last one of each key.
 
-There are two passes. `KeyOffsets` remembers the last offset of each key, then `Survival` decides for each batch, from the log's
+There are two passes. `KeyOffsets` remembers the last offset of each key, then `CompactionFilter` decides for each batch, from the log's
 start, which records stay. Both are generators that yield about every millisecond, so that other tasks can run.
 
 Records of aborted transactions are removed. An end marker stays as long as its transaction has a batch, and then as long as a
@@ -130,7 +130,7 @@ class TransactionTracker:
         return has_batches, self._aborted.pop(header.producer_id, None)
 
 
-class Survival:
+class CompactionFilter:
     """One compaction of one log. It gets all batches in order from the log's start.
 
     `aborted` has the aborted transactions that still have a batch, in the order of their markers. The caller empties it.
@@ -231,7 +231,7 @@ class Survival:
 
 
 class Joining:
-    """Copies compacted segments into one. It gets their batches in order, and can be used where a `Survival` is.
+    """Copies compacted segments into one. It gets their batches in order, and can be used where a `CompactionFilter` is.
 
     Only batches without records go, where the joined segment does not need them.
     """
@@ -243,7 +243,7 @@ class Joining:
         self._leader_epoch: LeaderEpoch = NO_LEADER_EPOCH
 
     def filter(self, header: BatchHeader, batch: Buffer, *, is_last: bool) -> Slices:
-        """Return the batch, or None if it has no records and is not needed. See `Survival.filter`."""
+        """Return the batch, or None if it has no records and is not needed. See `CompactionFilter.filter`."""
         yield from ()
         must_stay = is_last or header.leader_epoch != self._leader_epoch or (header.producer_id >= 0 and self._is_last_of_producer(header))
         self._leader_epoch = header.leader_epoch

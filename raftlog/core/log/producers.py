@@ -19,7 +19,7 @@ from dataclasses import dataclass, field
 from typing import Final, NamedTuple, TypeAlias
 
 from raftlog.core.log.transactions import VERSION_2, AbortedTransaction, OpenTransactions, Verification
-from raftlog.core.log.unknown_producers import Newcomers
+from raftlog.core.log.unknown_producers import UnknownProducers
 from raftlog.environment import Buffer
 from raftlog.errors import InvalidProducerEpoch, InvalidTxnState, OutOfOrderSequenceNumber, TransactionCoordinatorFenced
 from raftlog.ids import NO_TIMESTAMP, Offset, ProducerEpoch, ProducerId
@@ -144,12 +144,17 @@ class ProducerStates:
     # --- Checking -----------------------------------------------------------------------------------------------------
 
     def check(
-        self, header: BatchHeader, *, sequences: bool = True, verification: Verification | None = None, newcomers: Newcomers | None = None
+        self,
+        header: BatchHeader,
+        *,
+        sequences: bool = True,
+        verification: Verification | None = None,
+        unknown_producers: UnknownProducers | None = None,
     ) -> AppendedBatch | None:
         """Check whether a batch may be appended. If it is a duplicate, return the batch that it repeats.
 
         Without `sequences`, only the epoch and the transaction are checked. An unknown producer may begin with any sequence. A new
-        leader passes its `newcomers`, and may ask the producer to repeat the batch.
+        leader passes its `unknown_producers`, and may ask the producer to repeat the batch.
         Raises InvalidProducerEpoch, OutOfOrderSequenceNumber, InvalidTxnState, NotEnoughReplicas.
         """
         producer_id, epoch, first = header[9:12]
@@ -159,8 +164,8 @@ class ProducerStates:
             if state is None:
                 if header[5] & TRANSACTIONAL:
                     self._check_verified(header, verification, sequences=sequences)
-                if newcomers is not None and sequences:
-                    newcomers.check(producer_id, epoch, first)
+                if unknown_producers is not None and sequences:
+                    unknown_producers.check(producer_id, epoch, first)
                 return None
         if epoch < state.epoch:
             raise InvalidProducerEpoch(f"producer {producer_id} has epoch {state.epoch}; this batch has {epoch}")
@@ -186,12 +191,17 @@ class ProducerStates:
             if (duplicate := state.find(header)) is not None:
                 return duplicate
             problem = f"sent sequence {first} where {expected} is next"
-        if newcomers is not None:
-            newcomers.check(producer_id, epoch, first, expected)
+        if unknown_producers is not None:
+            unknown_producers.check(producer_id, epoch, first, expected)
         raise OutOfOrderSequenceNumber(f"producer {producer_id} {problem}")
 
     def check_all(
-        self, headers: Iterable[BatchHeader], *, sequences: bool = True, verification: Verification | None = None, newcomers: Newcomers | None = None
+        self,
+        headers: Iterable[BatchHeader],
+        *,
+        sequences: bool = True,
+        verification: Verification | None = None,
+        unknown_producers: UnknownProducers | None = None,
     ) -> AppendedBatch | None:
         """As `check`, for batches that are appended together. The first duplicate stands for all of them."""
         trial = ProducerStates()
@@ -202,7 +212,7 @@ class ProducerStates:
                 continue
             if trial._states.get(producer_id) is None and (state := self.get(producer_id)) is not None:
                 trial._states[producer_id] = state.copy()
-            duplicate = trial.check(header, sequences=sequences, verification=verification, newcomers=newcomers)
+            duplicate = trial.check(header, sequences=sequences, verification=verification, unknown_producers=unknown_producers)
             if duplicate is not None:
                 return duplicate
             trial.update(header, base_offset=header.base_offset, now_ms=0)

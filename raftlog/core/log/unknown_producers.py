@@ -26,7 +26,7 @@ REQUESTS_IN_FLIGHT_MAX: Final = 5  # The limit of idempotent producers. If more 
 PRODUCERS_MAX: Final = 1000  # Beyond this, the oldest entry is removed. Its producer has to repeat its batch once more.
 
 
-class Newcomers:
+class UnknownProducers:
     """The producers that one leader has asked to repeat their batches."""
 
     __slots__ = ("_refused",)

@@ -15,7 +15,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from raftlog.core.log.unknown_producers import Newcomers
+from raftlog.core.log.unknown_producers import UnknownProducers
 from raftlog.core.metadata.entities import Broker, separate_copies
 from raftlog.errors import ErrorCode, FencedLeaderEpoch, NotLeaderOrFollower, UnknownLeaderEpoch
 from raftlog.ids import NO_BROKER_EPOCH, NO_LEADER_EPOCH, BrokerEpoch, DirectoryId, LeaderEpoch, NodeId, Offset, PartitionEpoch
@@ -118,7 +118,7 @@ class LeaderState:
         self.high_watermark = high_watermark
         self.lag_ms_max = lag_ms_max
         self.elected_ms = now_ms
-        self.newcomers = Newcomers()
+        self.unknown_producers = UnknownProducers()
         self.replicas: tuple[NodeId, ...] = ()
         self.adding: frozenset[NodeId] = frozenset(adding)
         self.followers: dict[NodeId, Progress] = {}

@@ -20,7 +20,7 @@ def nearest_replica(leading: LeaderState, *, fetch_offset: Offset, client_rack: 
         if broker is None or broker.rack != client_rack or broker.fenced or broker.in_controlled_shutdown or listener not in broker.endpoints:
             continue
         if node_id in leading.isr and progress.log_start_offset <= fetch_offset <= progress.log_end_offset:
-            standing = (progress.log_end_offset, progress.caught_up_ms - now_ms, node_id)
-            if standing > best:
-                nearest, best = node_id, standing
+            rank = (progress.log_end_offset, progress.caught_up_ms - now_ms, node_id)
+            if rank > best:
+                nearest, best = node_id, rank
     return nearest

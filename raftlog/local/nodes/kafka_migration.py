@@ -18,7 +18,7 @@ from raftlog.text.shell import KAFKA_START, shell_command
 
 
 @dataclass(frozen=True)
-class Handover:
+class KafkaMigration:
     """What was found in the directory of a node. `written` is the new file of settings, or None if there are obstacles."""
 
     examined: Examined
@@ -26,7 +26,7 @@ class Handover:
     start_command: str
 
 
-def prepare_for_kafka(directory: Path, *, config: Path | None = None) -> Handover:
+def prepare_for_kafka(directory: Path, *, config: Path | None = None) -> KafkaMigration:
     """Examine a stopped node of raftlog, and write `kafka.properties` unless there are obstacles. Raises ClientError, RaftlogError."""
     examined, target = to_kafka(config or directory / CONFIG_FILE), directory / "kafka.properties"
     if others := _other_brokers(directory, config or directory / CONFIG_FILE):
@@ -35,16 +35,16 @@ def prepare_for_kafka(directory: Path, *, config: Path | None = None) -> Handove
             "give the brokers of each machine a broker.rack of their own, or it may put several replicas of a partition on one machine"
         )
         examined = replace(examined, notes=(*examined.notes, note))
-    return Handover(examined, _write(target, examined, system="Apache Kafka"), shell_command(KAFKA_START, target))
+    return KafkaMigration(examined, _write(target, examined, system="Apache Kafka"), shell_command(KAFKA_START, target))
 
 
-def prepare_for_raftlog(directory: Path, *, config: Path | None = None) -> Handover:
+def prepare_for_raftlog(directory: Path, *, config: Path | None = None) -> KafkaMigration:
     """Examine a stopped node of Apache Kafka, and write `raftlog.properties` unless there are obstacles. Raises ClientError, RaftlogError."""
     examined, target = from_kafka(config or directory / CONFIG_FILE), directory / "raftlog.properties"
     if others := _other_brokers(directory, directory / CONFIG_FILE):
         note = f"this machine has more brokers, and each needs this command and a start of its own: {others}"
         examined = replace(examined, notes=(*examined.notes, note))
-    return Handover(examined, _write(target, examined, system="raftlog"), start_command(target))
+    return KafkaMigration(examined, _write(target, examined, system="raftlog"), start_command(target))
 
 
 def _other_brokers(directory: Path, config: Path) -> str:

@@ -23,7 +23,7 @@ CONSOLE: Final = "console"
 REGISTRY: Final = "schema registry"
 
 
-class Beside:
+class SideServices:
     def __init__(self, directory: Path, *, console_port: int | None, registry_port: int | None, has_new_nodes: bool) -> None:
         """`directory` is the cluster's directory. A service whose port is None does not run."""
         self._directory = directory

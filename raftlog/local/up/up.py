@@ -21,7 +21,7 @@ from .cluster_files import ClusterFiles, prepare_cluster
 from .first_start import READY_S_MAX, FirstStart
 from .last_uploads import LastUploads
 from .running import RESTORE_FOLDER, locked
-from .side_services import Beside
+from .side_services import SideServices
 from .supervisor import NodeProcess, NodeState, Supervisor
 from .up_options import UpOptions
 from .up_watch import ClusterView, Watch
@@ -106,17 +106,17 @@ def run_cluster(cluster: OpenCluster, observer: Observer, stop: Stop) -> bool:
     options, files, supervisor = cluster.options, cluster.files, cluster.supervisor
     watch = Watch(files.addresses, config=None if files.protection is None else files.protection.admin_config)
     has_new_nodes = not files.is_new and options.nodes is not None
-    beside = Beside(options.directory, console_port=files.console_port, registry_port=files.registry_port, has_new_nodes=has_new_nodes)
+    side_services = SideServices(options.directory, console_port=files.console_port, registry_port=files.registry_port, has_new_nodes=has_new_nodes)
     for note in files.notes:
         observer.event("archive", note)
     try:
         supervisor.start()
         watch.start()
-        was_asked = _supervise(cluster, watch, beside, observer, stop)
+        was_asked = _supervise(cluster, watch, side_services, observer, stop)
         observer.event("stopping", "stopping")
     finally:
         watch.close()
-        beside.close()
+        side_services.close()
         last_uploads = LastUploads(options.directory)
         events = supervisor.stop(impatient=stop.is_impatient)
     for event in events:
@@ -127,7 +127,7 @@ def run_cluster(cluster: OpenCluster, observer: Observer, stop: Stop) -> bool:
     return was_asked
 
 
-def _supervise(cluster: OpenCluster, watch: Watch, beside: Beside, observer: Observer, stop: Stop) -> bool:
+def _supervise(cluster: OpenCluster, watch: Watch, side_services: SideServices, observer: Observer, stop: Stop) -> bool:
     is_ready = is_kept = False
     archive_warning = None
     while not stop.requests_s:
@@ -146,11 +146,11 @@ def _supervise(cluster: OpenCluster, watch: Watch, beside: Beside, observer: Obs
         if is_complete and not is_ready:
             is_ready = True
             servers = ",".join(node.address for node in cluster.supervisor.nodes)
-            services, needs_login = beside.start(servers, watch.config), watch.config is not None
+            services, needs_login = side_services.start(servers, watch.config), watch.config is not None
             observer.ready(
                 Ready(bootstrap_servers=servers, metrics=cluster.files.metrics, services=services, seconds=seconds, needs_login=needs_login)
             )
-        for text in beside.tick():
+        for text in side_services.tick():
             observer.event("rebalance", text)
         observer.show(watch.view)
         if all(node.state is NodeState.GIVEN_UP for node in cluster.supervisor.nodes):

@@ -61,9 +61,7 @@ class RaftState:
     election_deadline_s = _Private[float]("raftElectionDeadline")
     appends_due_s = _Private[float]("newAppendEntriesTime")  # When this leader sends entries or heartbeats again.
 
-    def __init__(
-        self, *, node_id: NodeId, journal: Journal, now_s: Callable[[], float], chance: random.Random, timing: Timing, guards: Guards
-    ) -> None:
+    def __init__(self, *, node_id: NodeId, journal: Journal, now_s: Callable[[], float], rng: random.Random, timing: Timing, guards: Guards) -> None:
         self.node_id = node_id
         self.journal = journal
         self.now_s = now_s
@@ -71,7 +69,7 @@ class RaftState:
         self.guards = guards
         self.connected: dict[NodeId, int] = {}  # The version of the messages that each of them understands.
         self.last_heard_s: dict[NodeId, float] = {}
-        self._chance = chance
+        self._rng = rng
         self._voters = journal.voters
         self._outbox: list[tuple[NodeId, Message]] = []
         self._syncobj: Any
@@ -179,7 +177,7 @@ class RaftState:
         self.handle(NO_NODE, {"type": "request_vote", "term": term, "last_log_index": 0, "last_log_term": -1})
 
     def election_timeout_s(self) -> float:
-        return self._chance.uniform(self.timing.election_s_min, self.timing.election_s_max)
+        return self._rng.uniform(self.timing.election_s_min, self.timing.election_s_max)
 
     def delay_election(self) -> None:
         """Wait for a whole election timeout from now on."""

@@ -78,10 +78,10 @@ class VoterIdentity:
         self.has_lost_log = False
         self.has_returned = False  # It had lost its log, and votes again. Others may know only its earlier id.
 
-    def open(self, chance: random.Random) -> None:
+    def open(self, rng: random.Random) -> None:
         """Read the file, or create it. Raises StorageError if it is damaged."""
         if not self._files.exists(self._path):
-            self.own = uuid.UUID(int=chance.getrandbits(128))
+            self.own = uuid.UUID(int=rng.getrandbits(128))
             self._save()
             return
         self.content = self._files.read(self._path)

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 
 from raftlog.errors import ApiError, RaftlogError, RequestTimedOut
 from raftlog.ids import NodeId
-from raftlog.quorum.states import Standing
+from raftlog.quorum.states import MetadataLogStatus
 from raftlog.quorum.voter_set import Address, Member, VoterSet
 
 _log = logging.getLogger("raftlog.quorum.voter_checks")  # Operators set its level by this name.
@@ -16,7 +16,7 @@ _log = logging.getLogger("raftlog.quorum.voter_checks")  # Operators set its lev
 class AddressChecks:
     """Asks who is at an address, on behalf of the node `node_id`."""
 
-    def __init__(self, ask: Callable[[Address], Awaitable[Standing]], *, node_id: NodeId) -> None:
+    def __init__(self, ask: Callable[[Address], Awaitable[MetadataLogStatus]], *, node_id: NodeId) -> None:
         self._ask = ask
         self._node_id = node_id
         self._reported: list[Member] = []

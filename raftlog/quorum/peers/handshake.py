@@ -25,7 +25,7 @@ from raftlog.network.peers import PeerConnection, PeerUnreachable
 from raftlog.protocol.apis import ApiKey
 from raftlog.quorum.membership.identity import VoterIdentity
 from raftlog.quorum.messages import VERSION, Message
-from raftlog.quorum.states import Standing
+from raftlog.quorum.states import MetadataLogStatus
 from raftlog.quorum.voter_set import VoterSet
 
 RAFT_API_KEY: Final = int(ApiKey.RAFTLOG_RAFT)
@@ -43,7 +43,7 @@ _NOT_READY: Final = 2
 _LOG_LOST: Final = 3  # The connecting voter has lost its log and does not know it.
 _ANSWERED: Final = 4  # A question. The fields of Standing follow.
 _REPLACED: Final = 5  # Another directory has taken the place of the connecting voter's. Older releases take this for any refusal.
-_STANDING: Final = struct.Struct(">iiiq?")
+_LOG_STATUS: Final = struct.Struct(">iiiq?")
 _OTHER_NODE: Final = re.compile(r"at the address of node (\d+)$")
 
 
@@ -133,9 +133,9 @@ class Handshake:
             return False, self._welcome(_LOG_LOST) + b"the log was lost"
         return True, self._welcome(_ACCEPTED) + _VERSION.pack(VERSION)
 
-    def answer(self, standing: Standing) -> bytes:
+    def answer(self, log_status: MetadataLogStatus) -> bytes:
         """Return the answer to a question."""
-        return self._welcome(_ANSWERED) + _STANDING.pack(*astuple(standing))
+        return self._welcome(_ANSWERED) + _LOG_STATUS.pack(*astuple(log_status))
 
     def refusal(self, reason: VoterRefused) -> bytes:
         return self._welcome(_REPLACED if isinstance(reason, PeerReplaced) else _REFUSED) + str(reason).encode()
@@ -178,7 +178,7 @@ class Handshake:
             self._identity.lost()
 
 
-async def ask_standing(connection: PeerConnection, *, cluster_id: str, node_id: NodeId) -> Standing:
+async def ask_log_status(connection: PeerConnection, *, cluster_id: str, node_id: NodeId) -> MetadataLogStatus:
     """Ask a controller who it is, and close the connection. `node_id` is the node that asks. Raises PeerUnreachable, VoterRefused."""
     cluster = cluster_id.encode()
     question = _HELLO.pack(node_id, NO_NODE, 0, NO_UUID.bytes, False, NO_UUID.bytes, len(cluster)) + cluster
@@ -189,11 +189,11 @@ async def ask_standing(connection: PeerConnection, *, cluster_id: str, node_id: 
     if len(answer) < WELCOME.size:
         raise VoterRefused(f"{connection.peer} is not a controller of this cluster")
     status, rest = WELCOME.unpack_from(answer)[0], answer[WELCOME.size :]
-    if status == _ANSWERED and len(rest) >= _STANDING.size:
-        return Standing(*_STANDING.unpack_from(rest))
+    if status == _ANSWERED and len(rest) >= _LOG_STATUS.size:
+        return MetadataLogStatus(*_LOG_STATUS.unpack_from(rest))
     reason = rest.decode(errors="replace")
     if found := _OTHER_NODE.search(reason):
-        return Standing(int(found[1]))
+        return MetadataLogStatus(int(found[1]))
     raise (PeerUnreachable if status == _NOT_READY else VoterRefused)(f"{connection.peer}: {reason}")
 
 

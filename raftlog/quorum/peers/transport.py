@@ -36,13 +36,13 @@ from raftlog.quorum.peers.handshake import (
     OtherCluster,
     Replaced,
     VoterRefused,
-    ask_standing,
+    ask_log_status,
     first_message,
     is_question,
     version_in,
 )
 from raftlog.quorum.repeating import problem, repeat, traceback_of
-from raftlog.quorum.states import Standing
+from raftlog.quorum.states import MetadataLogStatus
 from raftlog.quorum.voter_set import Address, Member, VoterSet
 
 DIAL_TIMEOUT_MS: Final = 2000
@@ -74,7 +74,7 @@ class LinksOwner(Protocol):
         """The voters to connect to. Some may be no voters any more."""
 
     @property
-    def standing(self) -> Standing | None:
+    def log_status(self) -> MetadataLogStatus | None:
         """How far the log goes. None while it is being read."""
 
     def log_lost(self) -> None:
@@ -114,7 +114,7 @@ class Links:
         self,
         *,
         network: Network,
-        chance: random.Random,
+        rng: random.Random,
         cluster_id: str,
         node_id: NodeId,
         identity: VoterIdentity,
@@ -126,7 +126,7 @@ class Links:
         self._listed = {voter.node_id: voter.addresses[0] for voter in listed.members}
         self._cluster_id = cluster_id
         self._network = network
-        self._chance = chance
+        self._rng = rng
         self._node_id = node_id
         self._identity = identity
         self._owner = owner
@@ -203,9 +203,9 @@ class Links:
 
         await asyncio.gather(*(ask(address) for address in addresses if address not in present))
 
-    async def ask(self, address: Address) -> Standing:
+    async def ask(self, address: Address) -> MetadataLogStatus:
         """Return which controller is at an address. Raises PeerUnreachable, PeerRefused, VoterRefused."""
-        return await ask_standing(await self.connect(address), cluster_id=self._cluster_id, node_id=self._node_id)
+        return await ask_log_status(await self.connect(address), cluster_id=self._cluster_id, node_id=self._node_id)
 
     async def connect(self, address: Address) -> PeerConnection:
         """Open a connection for requests to another controller. Raises PeerUnreachable, PeerRefused."""
@@ -244,7 +244,7 @@ class Links:
                 if self._problems.get(peer) != problem(error):
                     _log.error("can't connect to the controller on node %d: %s", peer, problem(error), exc_info=traceback_of(error))
                 self._problems[peer] = problem(error)
-            await asyncio.sleep(pause_ms * self._chance.uniform(0.5, 1.0) / 1000)
+            await asyncio.sleep(pause_ms * self._rng.uniform(0.5, 1.0) / 1000)
             pause_ms = min(2 * pause_ms, REDIAL_MS_MAX)
 
     async def _until_missing(self, peer: NodeId) -> None:
@@ -271,7 +271,7 @@ class Links:
     async def _dial_at(self, address: Address, peer: NodeId) -> _Link:
         connection = await self.connect(address)
         try:
-            generation = self._chance.getrandbits(62)
+            generation = self._rng.getrandbits(62)
             hello = self._handshake.hello(peer, generation)
             welcome = await connection.request_raw(RAFT_API_KEY, RAFT_API_VERSION, [hello], timeout_ms=DIAL_TIMEOUT_MS)
             if len(welcome) < WELCOME.size:
@@ -297,8 +297,8 @@ class Links:
         hello = bytes(body)
         try:
             peer, generation = self._handshake.check_hello(hello)
-            if is_question(hello) and (standing := self._owner.standing) is not None:
-                return [correlation_id, self._handshake.answer(standing)]
+            if is_question(hello) and (log_status := self._owner.log_status) is not None:
+                return [correlation_id, self._handshake.answer(log_status)]
             if is_question(hello) or not self._is_open:
                 return [correlation_id, self._handshake.not_ready("this node is starting or stopping")]
             is_accepted, welcome = self._handshake.admit(hello, is_connected=peer in self._links)

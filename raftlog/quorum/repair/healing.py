@@ -48,7 +48,7 @@ class Healing:
         *,
         node_id: NodeId,
         listed: VoterSet,
-        chance: random.Random,
+        rng: random.Random,
         wall_ms: Callable[[], int],
     ) -> None:
         """`listed` are the voters of the settings."""
@@ -56,7 +56,7 @@ class Healing:
         self._directory = directory
         self._node_id = node_id
         self._listed = listed
-        self._chance = chance
+        self._rng = rng
         self._wall_ms = wall_ms
         self._written_ms = 0  # When the last run wrote to the log.
         self.found: list[DamagedFile] = []
@@ -175,7 +175,7 @@ class Healing:
         self._files.replace(f"{self._directory}/{identity.FILE}", own.encode())
 
     def _new_log_id(self) -> uuid.UUID:
-        return uuid.UUID(int=self._chance.getrandbits(128))
+        return uuid.UUID(int=self._rng.getrandbits(128))
 
 
 def _has_failed_disk(state: Survey) -> bool:

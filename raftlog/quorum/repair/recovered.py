@@ -18,7 +18,7 @@ from raftlog.quorum.disk.journal import Journal, segment_name
 from raftlog.quorum.disk.snapshots import latest_snapshot_file
 from raftlog.quorum.membership.members import Members
 from raftlog.quorum.repair.lineage import generation_of, lineage_of
-from raftlog.quorum.states import Standing
+from raftlog.quorum.states import MetadataLogStatus
 from raftlog.quorum.voter_set import Address, Member, addresses_of_settings
 from raftlog.storage.side_files.json_checksums import verified, with_checksum
 from raftlog.text.shell import shell_command
@@ -69,10 +69,10 @@ class Recovery(Struct, frozen=True, kw_only=True):
         return is_complete and not files.exists(f"{directory}/{segment_name(self.start_offset)}")
 
 
-async def ask_all(ask: Callable[[Address], Awaitable[Standing]], addresses: Iterable[Address]) -> dict[Address, Standing | str]:
+async def ask_all(ask: Callable[[Address], Awaitable[MetadataLogStatus]], addresses: Iterable[Address]) -> dict[Address, MetadataLogStatus | str]:
     """Return what the controller at each address says, or why it does not answer."""
 
-    async def answer(address: Address) -> Standing | str:
+    async def answer(address: Address) -> MetadataLogStatus | str:
         try:
             return await ask(address)
         except (RaftlogError, ApiError) as error:
@@ -92,7 +92,7 @@ class RecoveredNode:
         self._recovery: Recovery | None = None
         self.content: bytes | None = None  # The file, as last read or written.
 
-    async def open(self, settings: Settings, ask: Callable[[Address], Awaitable[Standing]], *, end_offset: Offset) -> bool:
+    async def open(self, settings: Settings, ask: Callable[[Address], Awaitable[MetadataLogStatus]], *, end_offset: Offset) -> bool:
         """Return True if this node was recovered and has not led yet.
 
         Raises RecoveryRefused if another controller then has a leader, or was recovered as well. The cluster would be split.

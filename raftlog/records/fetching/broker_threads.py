@@ -26,7 +26,7 @@ class Request(NamedTuple):
     version_max: int | None = None
 
 
-class Links:
+class BrokerThreads:
     """Opens a connection when it is first needed, and again after a failure. Call `close` at the end."""
 
     def __init__(self, session: Session) -> None:

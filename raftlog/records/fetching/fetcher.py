@@ -19,7 +19,7 @@ from raftlog.codes import ApiKey, Code
 from raftlog.ids import NO_LEADER_EPOCH, NO_NODE, NO_UUID, TopicId, TopicPartition
 
 from .batch_order import Order, begins_with, check_order
-from .broker_threads import Address, Links, Request
+from .broker_threads import Address, BrokerThreads, Request
 from .fetch_session import FetchSession, Position, Wanted
 from .leaders import DOUBT_S, PASSING_CODES, SLOW_S, Leader, Leaders
 from .single_fetch import ANSWER_BYTES_MAX
@@ -57,7 +57,7 @@ class Recreated(NamedTuple):
     offset: int
 
 
-class Doubted(NamedTuple):
+class SuspectedTruncation(NamedTuple):
     """Records before an offset may have been replaced. The partition is fetched from that offset anyway.
 
     Either the leader epoch of a group's commit ends at `end`, or the leader lacks the position's epoch and `end` is EARLIEST.
@@ -84,7 +84,7 @@ class Gap(NamedTuple):
     broker: str
 
 
-Fetched: TypeAlias = Batches | Doubted | End | Gap | Lost | Recreated | Unreadable
+Fetched: TypeAlias = Batches | SuspectedTruncation | End | Gap | Lost | Recreated | Unreadable
 
 
 class Fetcher:
@@ -92,8 +92,8 @@ class Fetcher:
 
     def __init__(self, session: Session, topics: Collection[str], *, is_committed: bool, on_outage: Callable[[], None]) -> None:
         """Raises Unreachable if no bootstrap server accepts a connection."""
-        self._links = Links(session)
-        self._leaders = Leaders(session, self._links, topics, on_outage=on_outage)
+        self._broker_threads = BrokerThreads(session)
+        self._leaders = Leaders(session, self._broker_threads, topics, on_outage=on_outage)
         self._is_committed = is_committed
         self._positions: dict[TopicPartition, Position] = {}  # Partitions that got records move to the end, so that all get their turn.
         self._ends: Mapping[TopicPartition, int] = {}
@@ -108,7 +108,7 @@ class Fetcher:
         self._stalls = Stalls()
 
     def close(self) -> None:
-        self._links.close()
+        self._broker_threads.close()
 
     def assign(self, starts: Mapping[TopicPartition, tuple[int, int]], ends: Mapping[TopicPartition, int], topic_id: TopicId = NO_UUID) -> None:
         """Fetch these partitions, up to `ends` in those that have one. A start is an offset, and the leader epoch that was committed with it.
@@ -134,7 +134,7 @@ class Fetcher:
         while not self._ready:
             self._send()
             left_s = deadline_s - time.monotonic()
-            if not self._ready and (received := self._links.receive(max(0, min(left_s, RETRY_PAUSE_S)))) is not None:
+            if not self._ready and (received := self._broker_threads.receive(max(0, min(left_s, RETRY_PAUSE_S)))) is not None:
                 self._receive(*received)
                 self._send()
             if left_s <= 0:
@@ -179,7 +179,7 @@ class Fetcher:
                 self._fetching[address] = now_s
                 alone = self._stalls.to_fetch_alone(address, wanted, now_s)
                 chosen = wanted if alone is None else {alone: wanted[alone]}
-                self._links.send(self._request(address, chosen, ANSWERS_BYTES_MAX // len(self._plan)))
+                self._broker_threads.send(self._request(address, chosen, ANSWERS_BYTES_MAX // len(self._plan)))
         if self._positions:
             is_slow = any(now_s - self._fetching[address] > SLOW_S for address in self._plan)
             self._leaders.refresh(is_searching=self._is_searching, is_slow=is_slow)
@@ -291,7 +291,7 @@ class Fetcher:
                 self._ready.append(Lost(key, end, doubted_end))
             return
         if position.cut_offset is not None:  # This waits for an answer without error, because an offset that is out of range is Lost instead.
-            self._ready.append(Doubted(key, position.offset, position.cut_offset))
+            self._ready.append(SuspectedTruncation(key, position.offset, position.cut_offset))
             self._move(key, position := position._replace(cut_offset=None))
         self._take_batches(key, position, item)
 

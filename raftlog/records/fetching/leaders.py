@@ -15,7 +15,7 @@ from raftlog.client.wire import error_of
 from raftlog.codes import ApiKey, Code
 from raftlog.ids import NO_LEADER_EPOCH, NO_UUID, TopicId, TopicPartition
 
-from .broker_threads import Address, Links, Request
+from .broker_threads import Address, BrokerThreads, Request
 
 SLOW_S: Final = 2.0  # If a leader has not answered for this long, another broker may have taken over.
 SEARCH_PAUSE_S_MAX: Final = 1.0  # Between requests for metadata while a leader is missing.
@@ -44,14 +44,14 @@ class Leader(NamedTuple):
 class Leaders:
     """Asks the brokers for metadata in turn, over the reader's links. The reader passes all that it receives to `accept`."""
 
-    def __init__(self, session: Session, links: Links, topics: Collection[str], *, on_outage: Callable[[], None]) -> None:
+    def __init__(self, session: Session, broker_threads: BrokerThreads, topics: Collection[str], *, on_outage: Callable[[], None]) -> None:
         """Raises Unreachable if no bootstrap server accepts a connection."""
         self.current: dict[TopicPartition, Leader] = {}
         self.names: dict[TopicId, str] = {}
         self.missing: set[str] = set()  # The topics that the last metadata did not have.
         self._servers: list[Address] = [(server.host, server.port) for server in session.servers]
         self._known = deque(dict.fromkeys([session.reach(), *self._servers]))
-        self._links, self._topics, self._on_outage = links, topics, on_outage
+        self._broker_threads, self._topics, self._on_outage = broker_threads, topics, on_outage
         self._ids: dict[str, TopicId] = {}
         self._former_ids: deque[TopicId] = deque(maxlen=FORMER_IDS_MAX)
         self._epochs: dict[str, dict[int, int]] = {}  # The highest that was seen, by topic and partition.
@@ -74,7 +74,7 @@ class Leaders:
             self._known.append(address)
             self._describing.add(address)
             self._described_s, self._pause_s = now_s, min(self._pause_s * 1.2, SEARCH_PAUSE_S_MAX)
-            self._links.send(Request(address, ApiKey.METADATA, metadata_request(self._topics)))
+            self._broker_threads.send(Request(address, ApiKey.METADATA, metadata_request(self._topics)))
 
     def forget(self, key: TopicPartition) -> None:
         """Note that a broker has refused to act as the leader of a partition."""

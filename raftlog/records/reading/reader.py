@@ -259,7 +259,7 @@ class Reader:
 
     def _note(self, fetched: Fetched | None) -> bool:
         """Return True if what was fetched has brought the reader forward."""
-        from raftlog.records.fetching.fetcher import Doubted, End, Gap, Lost, Recreated, Unreadable
+        from raftlog.records.fetching.fetcher import End, Gap, Lost, Recreated, SuspectedTruncation, Unreadable
 
         if fetched is None:
             return False
@@ -280,7 +280,7 @@ class Reader:
         if isinstance(fetched, Gap):
             self._note_gap(fetched)
             return True
-        if isinstance(fetched, Doubted):
+        if isinstance(fetched, SuspectedTruncation):
             self._events.warn(_doubt(key, offset=fetched.offset, end=fetched.end))
             return True
         self._ended.discard(key)

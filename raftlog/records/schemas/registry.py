@@ -21,7 +21,7 @@ from raftlog.text.decoding import NotText, read_text
 
 from .codec import Codec, Format, IdInSubject, Part, Schema, SchemaId, format_of
 from .conversion import PARTS, Decoder, encoded, subject_of
-from .round_trip_checks import CopyChecks
+from .round_trip_checks import RoundTripChecks
 
 RETRIES: Final = {"max.retries": 2, "retries.wait.ms": 100}
 KINDS: Final = {".avsc": "AVRO", ".json": "JSON", ".proto": "PROTOBUF"}  # The type of a schema, by the suffix of its file.
@@ -164,7 +164,7 @@ class SchemaRegistry:
         with suppress(ClientError):  # The user may have no right to the original.
             if original and not keys and self._latest(original, "key") is not None:
                 warn(f"the keys of {original} have a schema and those of {topic} have none, so they are sent as text")
-        checks = CopyChecks(self.codec, lambda source, part: self._protobuf_versions(source, topic, part))
+        checks = RoundTripChecks(self.codec, lambda source, part: self._protobuf_versions(source, topic, part))
         return encoded(
             self.codec, records, topic, {"key": keys, "value": values}, refuse, is_chosen=schema_file is not None, is_exact=is_exact, check=checks
         )

@@ -16,7 +16,7 @@ from .conversion import subject_of
 KEPT_MAX: Final = 100  # Topics, and sets of fields.
 
 
-class CopyChecks:
+class RoundTripChecks:
     def __init__(self, codec: Codec, versions: Callable[[str, Part], Sequence[Any]]) -> None:
         """`versions` returns the Protobuf schema of the copy, and then those of an original."""
         self._codec = codec

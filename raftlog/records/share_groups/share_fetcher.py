@@ -18,7 +18,7 @@ from raftlog.client.session import RETRY_PAUSE_S, Session
 from raftlog.client.wire import error_of
 from raftlog.codes import ApiKey, Code
 from raftlog.ids import TopicPartition
-from raftlog.records.fetching.broker_threads import Address, Links, Request
+from raftlog.records.fetching.broker_threads import Address, BrokerThreads, Request
 from raftlog.records.fetching.fetch_session import EPOCH_MAX
 from raftlog.records.fetching.leaders import PASSING_CODES, SLOW_S, Leaders
 from raftlog.records.fetching.single_fetch import ANSWER_BYTES_MAX
@@ -52,8 +52,8 @@ class ShareFetcher:
     def __init__(self, session: Session, group: str, topics: Sequence[str], *, on_outage: Callable[[], None]) -> None:
         """Raises Unreachable if no bootstrap server accepts a connection."""
         self._group, self._timeout_s = group, session.timeout_s
-        self._links = Links(session)
-        self._leaders = Leaders(session, self._links, topics, on_outage=on_outage)
+        self._broker_threads = BrokerThreads(session)
+        self._leaders = Leaders(session, self._broker_threads, topics, on_outage=on_outage)
         self._member = ShareMembership(session, group, topics)
         self._assigned: frozenset[SharePlace] = frozenset()
         self._plan: dict[Address | None, frozenset[SharePlace]] | None = None  # The partitions by their leaders. None after a change.
@@ -75,7 +75,7 @@ class ShareFetcher:
                     self._ask(address, ApiKey.SHARE_ACKNOWLEDGE, {"share_session_epoch": FINAL_EPOCH})
                 self._await(ending, SLOW_S)
         finally:
-            self._links.close()
+            self._broker_threads.close()
             self._member.close()
 
     @property
@@ -158,7 +158,7 @@ class ShareFetcher:
 
     def _ask(self, address: Address, api_key: int, fields: dict[str, Any]) -> None:
         self._asking[address] = time.monotonic()
-        self._links.send(Request(address, api_key, self._member.ids | {"share_session_epoch": self._sessions[address].epoch} | fields))
+        self._broker_threads.send(Request(address, api_key, self._member.ids | {"share_session_epoch": self._sessions[address].epoch} | fields))
 
     def _await(self, addresses: Collection[Address], wait_s: float) -> None:
         deadline_s = time.monotonic() + wait_s
@@ -166,7 +166,7 @@ class ShareFetcher:
             self._receive(left_s)
 
     def _receive(self, wait_s: float) -> None:
-        if (received := self._links.receive(wait_s)) is None:
+        if (received := self._broker_threads.receive(wait_s)) is None:
             return
         request, answer = received
         if request.api_key == ApiKey.METADATA:

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from raftlog.config.node import Settings
 from raftlog.core.controller import acls
-from raftlog.core.controller.placement import Chance
+from raftlog.core.controller.placement import Rng
 from raftlog.core.decision import Decision
 from raftlog.core.metadata.acls import AclFilter, acl_key
 from raftlog.core.metadata.image import MetadataImage
@@ -71,9 +71,9 @@ def _check_enabled(settings: Settings) -> None:
         raise SecurityDisabled("No Authorizer is configured.")
 
 
-def _create(image: MetadataImage, request: Fields, *, settings: Settings, chance: Chance) -> Decision[MetadataRecord, dict[str, Any]]:
+def _create(image: MetadataImage, request: Fields, *, settings: Settings, rng: Rng) -> Decision[MetadataRecord, dict[str, Any]]:
     _check_enabled(settings)
-    return acls.decide_create_acls(image, request, chance=chance)
+    return acls.decide_create_acls(image, request, rng=rng)
 
 
 def _delete(image: MetadataImage, request: Fields, *, settings: Settings) -> Decision[MetadataRecord, dict[str, Any]]:

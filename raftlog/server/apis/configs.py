@@ -23,7 +23,7 @@ from raftlog.config.node import KEYS, key_of
 from raftlog.config.topic import KEYS as TOPIC_KEYS
 from raftlog.config.topic import TopicKey
 from raftlog.config.types import ConfigKey, SettingKey, UpdateMode, text_of
-from raftlog.core.controller import archive as tiering
+from raftlog.core.controller import archive as archive_rules
 from raftlog.core.controller import configs
 from raftlog.core.controller.config_changes import changes_of, check_broker_changes, node_id_of, problems_of
 from raftlog.core.controller.configs import CONFIG_KEYS
@@ -220,8 +220,8 @@ class _Description:
 
     def _of_topic_key(self, key: TopicKey, overrides: Mapping[str, str]) -> dict[str, Any]:
         values = self._configs.topic(key, overrides)
-        if key.name == tiering.ENABLE and key.name in overrides:
-            values = tiering.described(self._image, overrides[key.name], values)
+        if key.name == archive_rules.ENABLE and key.name in overrides:
+            values = archive_rules.described(self._image, overrides[key.name], values)
             return self._entry(key, values[0].value if values else "false", values)
         is_override = bool(values) and values[0].source is ConfigSource.TOPIC
         return self._entry(key, values[0].value if is_override else text_of(key.default_by(self._in_force)), values)
@@ -300,7 +300,7 @@ def _altered(before: MetadataImage, request: Fields, answer: Fields, *, incremen
             present = before.configs.get(key, {})
             wanted[key] = changes_of(resource, present, CONFIG_KEYS[key[0]], incremental=incremental)
             if resource.resource_type == RESOURCE_TOPIC:
-                wanted[key] = tiering.staying_tiered(before, present, wanted[key], incremental=incremental)
+                wanted[key] = archive_rules.staying_tiered(before, present, wanted[key], incremental=incremental)
 
     def shown(image: MetadataImage) -> bool:
         for key, changes in wanted.items():

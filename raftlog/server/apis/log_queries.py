@@ -75,7 +75,7 @@ class LogQueryHandlers:
 
         asked = [(topic.name, item) for topic in request.topics for item in topic.partitions]
         unanswered, results = enumerate(asked), list[Mapping[str, Any]]([{}] * len(asked))
-        may_wait = self._replicas.remote is not None and any(item.timestamp not in _ENDS for _, item in asked)
+        may_wait = self._replicas.archive is not None and any(item.timestamp not in _ENDS for _, item in asked)
 
         async def search() -> None:
             for index, (topic, item) in unanswered:

@@ -43,7 +43,7 @@ class ClusterHandlers:
         cluster_id: str,
         metadata: MetadataFollower,
         auto_topics: AutoTopics,
-        chance: random.Random,
+        rng: random.Random,
         clock: Clock,
     ) -> None:
         self._settings = settings
@@ -54,7 +54,7 @@ class ClusterHandlers:
         self._cluster_id = cluster_id
         self._metadata = metadata
         self._auto_topics = auto_topics
-        self._chance = chance
+        self._rng = rng
         self._encoded = EncodedTopics()
 
     def suspect(self, node_id: NodeId) -> None:
@@ -244,7 +244,7 @@ class ClusterHandlers:
     def _random_broker(self, brokers: list[dict[str, Any]]) -> NodeId:
         if not brokers:
             return NO_NODE
-        node_id: NodeId = self._chance.choice(brokers)["node_id"]
+        node_id: NodeId = self._rng.choice(brokers)["node_id"]
         return node_id
 
 

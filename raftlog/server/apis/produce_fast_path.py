@@ -48,7 +48,7 @@ class LastRequest:
 
     def __init__(
         self,
-        produce: RepeatedProduce,
+        produce: ProduceFastPath,
         frame: memoryview,
         body_offset: int,
         context: RequestContext,
@@ -71,8 +71,8 @@ class LastRequest:
         self.is_transactional = request.transactional_id is not None
 
 
-class TakenRequest(Slot):
-    """A produce request whose batch was gathered; a `Sender`. With several batches, each has a `TakenBatch` as its sender."""
+class FastPathRequest(Slot):
+    """A produce request whose batch was gathered; a `Sender`. With several batches, each has a `FastPathBatch` as its sender."""
 
     __slots__ = ("_index", "acks", "correlation_id", "last", "size_bytes")
 
@@ -95,12 +95,12 @@ class TakenRequest(Slot):
         self.last.produce.answer_outcomes(self, [(self._index, error)])
 
 
-class TakenBatch:
+class FastPathBatch:
     """One of several batches of a request; a `Sender`. The last one to get its outcome answers the request."""
 
     __slots__ = ("_index", "_outcomes", "_place", "_request", "acks")
 
-    def __init__(self, request: TakenRequest, outcomes: dict[int, _Outcome], place: int, index: int) -> None:
+    def __init__(self, request: FastPathRequest, outcomes: dict[int, _Outcome], place: int, index: int) -> None:
         self.acks = request.acks
         self._request = request
         self._outcomes = outcomes
@@ -120,8 +120,8 @@ class TakenBatch:
             last.produce.answer_outcomes(self._request, [outcomes[place] for place in range(len(outcomes))])
 
 
-class RepeatedProduce:
-    """The produce requests of all connections in one turn of the event loop; an `Express`."""
+class ProduceFastPath:
+    """The produce requests of all connections in one turn of the event loop; an `FastPath`."""
 
     def __init__(
         self, replicas: ReplicaManager, clock: Clock, handler: ProduceHandler, router: Router, quotas: QuotaMeter, access: Access | None
@@ -163,26 +163,26 @@ class RepeatedProduce:
             appends.append()
         correlation_id, batches = found
         index, start, end = batches[0]
-        request = TakenRequest(last, correlation_id, index, size_bytes)
+        request = FastPathRequest(last, correlation_id, index, size_bytes)
         if len(batches) == 1:
             partition = last.hosted[0].get(index)
             if partition is None or not appends.take(partition, copy, start, end, request, last.is_transactional):
-                _forget_unless_led(connection, partition)
+                _forget_unless_leader(connection, partition)
                 return None
         elif not self._take_several(request, copy, batches):
             return None
         self._returning.came += 1
         return request
 
-    def _take_several(self, request: TakenRequest, frame: bytes, batches: Sequence[FoundRecords]) -> bool:
+    def _take_several(self, request: FastPathRequest, frame: bytes, batches: Sequence[FoundRecords]) -> bool:
         """Gather all batches of a request, or none."""
         last, appends = request.last, self._appends
         outcomes: dict[int, _Outcome] = {}
         taken: list[Partition] = []
         for place, (index, start, end) in enumerate(batches):
-            partition, sender = last.hosted[place].get(index), TakenBatch(request, outcomes, place, index)
+            partition, sender = last.hosted[place].get(index), FastPathBatch(request, outcomes, place, index)
             if partition is None or not appends.take(partition, frame, start, end, sender, last.is_transactional):
-                _forget_unless_led(last.context.connection, partition)
+                _forget_unless_leader(last.context.connection, partition)
                 for each in taken:
                     appends.give_back(each)
                 return False
@@ -218,7 +218,7 @@ class RepeatedProduce:
     def _may_write(self, context: RequestContext, topic: TopicName, transactional_id: str | None) -> bool:
         return topic not in INTERNAL_TOPICS and (self._access is None or self._access.may_produce(context, topic, transactional_id))
 
-    def answer(self, request: TakenRequest, frame: bytes) -> None:
+    def answer(self, request: FastPathRequest, frame: bytes) -> None:
         """Send a response at the end of the turn. `frame` begins with its length."""
         connection = request.context.connection
         if self._router.measure is None:
@@ -232,7 +232,7 @@ class RepeatedProduce:
             self._is_scheduled = True
             self._loop.call_soon(self._end_turn)
 
-    def answer_outcomes(self, request: TakenRequest, outcomes: Sequence[_Outcome]) -> None:
+    def answer_outcomes(self, request: FastPathRequest, outcomes: Sequence[_Outcome]) -> None:
         """Answer a request with several batches, or with errors."""
         last = request.last
         offsets = [outcome for outcome in outcomes if len(outcome) == 3]
@@ -270,7 +270,7 @@ class RepeatedProduce:
             connection.send_answers()
 
 
-def _forget_unless_led(connection: ServerConnection, partition: Partition | None) -> None:
+def _forget_unless_leader(connection: ServerConnection, partition: Partition | None) -> None:
     """Forget the last request if this broker does not lead the partition. Its topic may have been deleted, and be there again."""
     if partition is None or partition.leading is None:
         connection.last_produced = None

@@ -34,11 +34,11 @@ EXPANSION_MAX: Final = 8  # A push may have this many times telemetry.max.bytes 
 class TelemetryHandlers:
     """Knows the clients of this broker and their metrics."""
 
-    def __init__(self, settings: Settings, *, metadata: MetadataFollower, clock: Clock, chance: random.Random) -> None:
+    def __init__(self, settings: Settings, *, metadata: MetadataFollower, clock: Clock, rng: random.Random) -> None:
         self.is_served = settings.metrics_listener is not None and otlp.is_installed()
         self._instances = ClientInstances(size_bytes_max=settings.telemetry_max_bytes)
         self._clock = clock
-        self._chance = chance
+        self._rng = rng
         metadata.subscribe(self._follow)
 
     def _follow(self, image: MetadataImage, delta: MetadataDelta) -> None:
@@ -61,7 +61,7 @@ class TelemetryHandlers:
         """
         instance_id = request.client_instance_id
         while instance_id in RESERVED_IDS:
-            instance_id = uuid.UUID(int=self._chance.getrandbits(128), version=4)
+            instance_id = uuid.UUID(int=self._rng.getrandbits(128), version=4)
         grant = self._instances.ask(instance_id, attributes_of(context), now_ms=self._clock.monotonic_ms())
         return {
             "client_instance_id": instance_id,

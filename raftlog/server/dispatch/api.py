@@ -51,7 +51,7 @@ class Charge(enum.Enum):
     NOTHING = enum.auto()  # Brokers send it to each other.
 
 
-# Gets the image, the request and, if it has parameters with these names, `settings`, `chance` and `context`: who asks, and when.
+# Gets the image, the request and, if it has parameters with these names, `settings`, `rng` and `context`: who asks, and when.
 Decider: TypeAlias = Callable[..., Decision[MetadataRecord, Any] | Deciding[MetadataRecord, Any]]
 Shown: TypeAlias = Callable[[MetadataImage], bool]
 # Gets the image from before the request, the request and its response. Returns what must be true of an image that shows the change.

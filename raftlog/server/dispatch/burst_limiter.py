@@ -17,7 +17,7 @@ from raftlog.protocol.apis import ApiKey
 
 REQUESTS_PER_TURN_MAX: Final = 16  # In a group of a thousand members, this many take about 3 ms.
 ALTER_BYTES_PER_REQUEST: Final = 512  # So much of AlterPartition counts as one request. A turn has about 140 partitions, which take 5 ms.
-CROWD_APIS: Final[frozenset[int]] = frozenset(
+BURST_LIMITED_APIS: Final[frozenset[int]] = frozenset(
     {
         ApiKey.ALTER_PARTITION,
         ApiKey.FIND_COORDINATOR,
@@ -33,7 +33,7 @@ CROWD_APIS: Final[frozenset[int]] = frozenset(
 )
 
 
-class Crowd:
+class BurstLimiter:
     """The requests that wait for a later turn, in their order. Each holds its connection, so there is at most one per connection."""
 
     def __init__(self, dispatch: Dispatcher) -> None:

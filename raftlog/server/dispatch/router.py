@@ -24,7 +24,7 @@ from raftlog.protocol.messages import Encoded, Fields, decode_request, encode_it
 from raftlog.server.answers import Handler, RawHandler, error_fields
 from raftlog.server.authorization.needs import OPEN
 from raftlog.server.dispatch.api import ANY_VERSION, NO_VERSION, Api, Listeners
-from raftlog.server.dispatch.burst_limiter import CROWD_APIS, Crowd
+from raftlog.server.dispatch.burst_limiter import BURST_LIMITED_APIS, BurstLimiter
 
 # Called before every handler. Raises ApiError to refuse the request. The handler checks the access to single resources.
 Check: TypeAlias = Callable[[RequestContext], None]
@@ -87,7 +87,7 @@ class Router:
         self.is_open = is_open
         self.measure: Measure | None = None  # Set while clients have quotas.
         self._opened = asyncio.Event()
-        self._crowd = Crowd(self.dispatch)
+        self._burst_limiter = BurstLimiter(self.dispatch)
         self.advertised: Mapping[int, tuple[int, int]] = {key: versions[key] for key in sorted(versions) if key in self._handlers or key in raw}
         unknown = self._handlers.keys() - versions.keys()
         assert not unknown, f"handlers without a version: {sorted(unknown)}"
@@ -107,10 +107,10 @@ class Router:
         Raises MalformedFrame for a request that can't be decoded, and for an API or version that is not advertised.
         """
         if not self.is_open:
-            context.holds_connection = context.api_key in CROWD_APIS  # It may have to wait for its turn, and later requests must not pass it.
+            context.holds_connection = context.api_key in BURST_LIMITED_APIS  # It may have to wait for its turn, and later requests must not pass it.
             return self._dispatch_later(context, bytes(body))
-        if context.api_key in CROWD_APIS and not is_measured and not self._crowd.admit(context.api_key, len(body)):
-            return self._crowd.wait(context, body)
+        if context.api_key in BURST_LIMITED_APIS and not is_measured and not self._burst_limiter.admit(context.api_key, len(body)):
+            return self._burst_limiter.wait(context, body)
         if self.measure is not None and not is_measured:
             return self.measure(context, body, partial(self.dispatch, is_measured=True))
         api_key, api_version = context.api_key, context.api_version

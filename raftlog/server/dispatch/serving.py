@@ -13,7 +13,7 @@ from raftlog.controller.decisions import confirmed
 from raftlog.core.controller.tokens import TokenContext
 from raftlog.environment import Environment
 from raftlog.ids import NodeId
-from raftlog.network.connection import Express, RequestContext
+from raftlog.network.connection import FastPath, RequestContext
 from raftlog.network.listener import Listener
 from raftlog.protocol.acls import ResourceType
 from raftlog.protocol.apis import api_name
@@ -88,7 +88,7 @@ def make_listeners(
     router: Router,
     metadata: HasImage,
     pause_ms_of: Callable[[str], int] = lambda host: 0,
-    express: Express | None = None,
+    fast_path: FastPath | None = None,
 ) -> dict[str, Listener]:
     """Return this node's listeners of that kind by their names. They pass all requests to the router."""
     return {
@@ -102,7 +102,7 @@ def make_listeners(
             metadata=lambda: metadata.image,
             wall_ms=environment.clock.wall_ms,
             pause_ms_of=pause_ms_of,
-            express=express,
+            fast_path=fast_path,
             slots=environment.connection_slots,
         )
         for endpoint in settings.endpoints
@@ -139,11 +139,11 @@ def decide_by(controller: Controller, settings: Settings, environment: Environme
         assert decide is not None
 
         wanted = signature(decide).parameters.keys()
-        assert wanted <= {"image", "request", "settings", "chance", "context"}, f"{api_name(api.key)} is decided by a function with other parameters"
+        assert wanted <= {"image", "request", "settings", "rng", "context"}, f"{api_name(api.key)} is decided by a function with other parameters"
 
         def handle(context: RequestContext, request: Fields) -> Reply:
             sender = TokenContext(context.principal, settings, environment.clock.wall_ms())
-            known = {"settings": settings, "chance": environment.random, "context": sender}
+            known = {"settings": settings, "rng": environment.random, "context": sender}
             deciding = partial(decide, request=request, **{name: known[name] for name in known.keys() & wanted})
             is_change = api.states and getattr(request, api.states) and not getattr(request, "validate_only", False)  # Denied items are gone.
             return controller.submit(partial(confirmed, deciding) if is_change else deciding)

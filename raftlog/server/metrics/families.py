@@ -179,8 +179,8 @@ def families(node: Node) -> Generator[None, None, list[Any]]:
         found += yield from _of_groups(node.broker)
         found += yield from _of_share_groups(node.broker)
         found += yield from _of_share_states(node.broker)
-        if node.broker.tiering is not None:
-            found += yield from archive_families(node.broker.tiering, topics_max=TOPICS_NAMED_MAX, other_topics=OTHER_TOPICS)
+        if node.broker.archive_manager is not None:
+            found += yield from archive_families(node.broker.archive_manager, topics_max=TOPICS_NAMED_MAX, other_topics=OTHER_TOPICS)
     return found
 
 

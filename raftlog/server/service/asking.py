@@ -16,7 +16,7 @@ from raftlog.network.peer_login import PeerLogin
 from raftlog.network.peers import PeerConnection, PeerUnreachable
 from raftlog.protocol.apis import ApiKey
 from raftlog.quorum.membership.controllers import Controllers
-from raftlog.quorum.peers.handshake import QUESTION_TIMEOUT_MS, ask_standing
+from raftlog.quorum.peers.handshake import QUESTION_TIMEOUT_MS, ask_log_status
 from raftlog.server.apis.controllers import CONTROLLERS
 
 CLIENT_ID: Final = "raftlog-volume"
@@ -67,13 +67,15 @@ async def _ask(settings: Settings, environment: Environment, login: PeerLogin, h
             return Silence(f"{host}:{port} answers {cluster.error_code.name}")
         if not cluster.cluster_id:
             return Silence(cluster.error_message) if cluster.error_message else Waiting(cluster.controller_id)
-        standing = await ask_standing(peer, cluster_id=cluster.cluster_id, node_id=settings.node_id)
+        log_status = await ask_log_status(peer, cluster_id=cluster.cluster_id, node_id=settings.node_id)
     except RaftlogError as error:
         return Silence(f"{host}:{port}: {error}")
     finally:
         peer.close()
     voters = frozenset(voter.broker_id for voter in cluster.brokers)
-    return Answer(standing.node_id, cluster.cluster_id, voters, standing.end_offset != 0 or standing.has_lost_log, cluster.controller_id != NO_NODE)
+    return Answer(
+        log_status.node_id, cluster.cluster_id, voters, log_status.end_offset != 0 or log_status.has_lost_log, cluster.controller_id != NO_NODE
+    )
 
 
 async def read_metadata(settings: Settings, environment: Environment, cluster_id: str) -> MetadataImage | None:

@@ -10,11 +10,11 @@ from collections.abc import Callable
 from typing import Final
 
 from raftlog.core.archive import backups, progress
-from raftlog.core.archive.backups import COPIES, HEAD, Head, Listing, Piece, Stamp, copy_folder, copy_key, head_stamps
+from raftlog.core.archive.backups import BACKUPS, HEAD, Head, Listing, Piece, Stamp, backup_folder, backup_key, head_stamps
 from raftlog.core.archive.envelope import unpack
 from raftlog.core.archive.objects import LOG
 from raftlog.core.archive.progress import PROGRESS, Position, Progress, positions_of
-from raftlog.core.archive.segments import RemoteName
+from raftlog.core.archive.segments import ArchiveName
 from raftlog.environment import ObjectStore
 from raftlog.errors import ObjectDamaged, ObjectMissing, StoreError
 from raftlog.ids import TopicId
@@ -24,9 +24,9 @@ KEYS_PER_SLICE: Final = 100  # About a millisecond.
 ATTEMPTS_MAX: Final = 10  # A running broker adds and deletes objects between two requests.
 
 
-async def list_copies(store: ObjectStore, prefix: str = COPIES) -> dict[RemoteName, Listing]:
+async def list_backups(store: ObjectStore, prefix: str = BACKUPS) -> dict[ArchiveName, Listing]:
     """Return the objects of each copy."""
-    found: dict[RemoteName, dict[tuple[Stamp, str], int]] = {}
+    found: dict[ArchiveName, dict[tuple[Stamp, str], int]] = {}
     count = 0
     async for stored in store.list(prefix):
         if (parsed := backups.parse_key(stored.key)) is not None:
@@ -36,15 +36,15 @@ async def list_copies(store: ObjectStore, prefix: str = COPIES) -> dict[RemoteNa
     return dict(found)
 
 
-async def list_copy(store: ObjectStore, name: RemoteName) -> Listing:
-    return (await list_copies(store, copy_folder(name))).get(name, {})
+async def list_backup(store: ObjectStore, name: ArchiveName) -> Listing:
+    return (await list_backups(store, backup_folder(name))).get(name, {})
 
 
-async def get_head(store: ObjectStore, name: RemoteName, stamp: Stamp) -> Head:
-    return Head.decode(name, stamp, await get_limited(store, copy_key(name, stamp) + HEAD, LIST_BYTES_MAX))
+async def get_head(store: ObjectStore, name: ArchiveName, stamp: Stamp) -> Head:
+    return Head.decode(name, stamp, await get_limited(store, backup_key(name, stamp) + HEAD, LIST_BYTES_MAX))
 
 
-async def read_head(store: ObjectStore, name: RemoteName, listing: Listing, *, notice: Callable[[str], None]) -> Head | None:
+async def read_head(store: ObjectStore, name: ArchiveName, listing: Listing, *, notice: Callable[[str], None]) -> Head | None:
     """Return the newest head that is whole and has all its pieces. `notice` gets a line for each newer one.
 
     Return None if the copy has no head, and raise ObjectDamaged if it has no usable one.
@@ -57,7 +57,7 @@ async def read_head(store: ObjectStore, name: RemoteName, listing: Listing, *, n
             problems.append(str(error))
             continue
         if head.missing(listing) is not None:  # A listing may lack what was written while it was made.
-            listing = await list_copy(store, name)
+            listing = await list_backup(store, name)
         if (piece := head.missing(listing)) is None:
             for problem in dict.fromkeys(problems):
                 notice(f"{problem}. An older copy of {name} is used, which ends before offset {head.end_offset}")
@@ -68,8 +68,8 @@ async def read_head(store: ObjectStore, name: RemoteName, listing: Listing, *, n
     return None
 
 
-def _described(name: RemoteName, piece: Piece) -> str:
-    return f"{copy_key(name, piece.stamp)}{LOG}, which has the offsets {piece.start_offset} to {piece.end_offset - 1},"
+def _described(name: ArchiveName, piece: Piece) -> str:
+    return f"{backup_key(name, piece.stamp)}{LOG}, which has the offsets {piece.start_offset} to {piece.end_offset - 1},"
 
 
 async def read_progress(store: ObjectStore, *, notice: Callable[[str], None]) -> dict[tuple[TopicId, int], Position]:

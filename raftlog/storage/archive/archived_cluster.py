@@ -63,7 +63,7 @@ async def read_last_whole_link(store: ObjectStore, *, notice: Callable[[str], No
     raise StoreError(f"the archive lists objects below {OWNERS} that it does not have")
 
 
-async def mend_links(store: ObjectStore) -> None:
+async def repair_links(store: ObjectStore) -> None:
     """Make a chain usable whose first link is missing, or whose last one is damaged, so that `take_over` can follow."""
     numbers, whole = await link_numbers(store), await read_last_whole_link(store, notice=lambda _: None)
     if whole is None:

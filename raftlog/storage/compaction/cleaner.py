@@ -16,7 +16,7 @@ from raftlog.config.node import Settings
 from raftlog.environment import Environment
 from raftlog.errors import KafkaStorageError, RecordsDamaged, StorageError
 from raftlog.ids import Offset, TopicPartition
-from raftlog.storage.compaction.compaction_round import Abandoned, LogCleaning, LogToClean, assess
+from raftlog.storage.compaction.compaction_round import Abandoned, CompactionRound, LogToClean, assess
 from raftlog.storage.log.log import Log
 from raftlog.storage.manager import LogManager
 
@@ -150,7 +150,7 @@ class LogCleaner:
 
     async def _clean(self, name: TopicPartition, log: Log, dirt: LogToClean) -> None:
         started_ms = self._environment.clock.monotonic_ms()
-        cleaning = LogCleaning(
+        cleaning = CompactionRound(
             log,
             dirt,
             files=self._environment.files,

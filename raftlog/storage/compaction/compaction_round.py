@@ -14,7 +14,7 @@ from typing import Final, Protocol, TypeVar
 
 from msgspec import Struct
 
-from raftlog.core.log.compaction import Joining, KeyOffsets, Survival
+from raftlog.core.log.compaction import CompactionFilter, Joining, KeyOffsets
 from raftlog.environment import Buffer, Clock, Files
 from raftlog.ids import Offset
 from raftlog.protocol.batches import HEADER_BYTES, BatchHeader, parse_header
@@ -99,7 +99,7 @@ async def assess(log: Log, *, cleaned_offset: Offset, stable_offset: Offset, now
     )
 
 
-class LogCleaning:
+class CompactionRound:
     """One round for one log. Use it once."""
 
     def __init__(self, log: Log, dirt: LogToClean, *, files: Files, clock: Clock, throttle: Throttle, map_bytes_max: int) -> None:
@@ -136,7 +136,7 @@ class LogCleaning:
             now_ms = self._clock.trusted_wall_ms()
             # A new delete horizon is a timestamp. It must not be earlier because deletion is delayed.
             delay_ms = max(self._clock.wall_ms() - now_ms, 0)
-            survival = Survival(
+            survival = CompactionFilter(
                 self._keys,
                 is_last_of_producer=self._log.producers.is_last,
                 now_ms=now_ms,
@@ -201,7 +201,7 @@ class LogCleaning:
                 size_bytes = segment.size_bytes
         return groups
 
-    async def _rewrite(self, group: Sequence[Segment], survival: Survival | Joining) -> None:
+    async def _rewrite(self, group: Sequence[Segment], survival: CompactionFilter | Joining) -> None:
         """Replace the segments of `group` by one with the records that stay. A single segment without changes is kept."""
         log = self._log
         cleaned = log.segments.begin_cleaned(group[0].base_offset)
@@ -229,7 +229,7 @@ class LogCleaning:
             await segment.wait_until_free()
             await segment.remove_later()
 
-    async def _fill(self, cleaned: Segment, group: Sequence[Segment], survival: Survival | Joining) -> bool:
+    async def _fill(self, cleaned: Segment, group: Sequence[Segment], survival: CompactionFilter | Joining) -> bool:
         """Copy the records that stay. Return whether any batch has changed."""
         changed = self._is_purging = False
         self._gaps_crc = 0

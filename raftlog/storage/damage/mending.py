@@ -35,7 +35,7 @@ logger = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True)
-class Mender:
+class SegmentRepairer:
     """Works on the files of one log that is not in use yet. Each method raises StorageError."""
 
     directory: PartitionDirectory
@@ -44,7 +44,7 @@ class Mender:
     cleaned_offset: Offset  # Below it, compaction may have left gaps.
 
     async def problem_of(self, segment: Segment, expected: ExpectedSegment) -> str | None:
-        """Return why `mend` would change the segment, or None."""
+        """Return why `repair` would change the segment, or None."""
         kept_bytes = 0
         with closing(SegmentReader.open(self.directory.files, segment.path())) as reader:
             async for piece in salvage(reader, expected, ends_early=True):
@@ -97,7 +97,7 @@ class Mender:
                     return isinstance(piece, Salvaged)
         return False
 
-    async def mend(
+    async def repair(
         self, segment: Segment, expected: ExpectedSegment, epochs: EpochCache, problem: str, *, torn_offset: Offset = OFFSET_MAX
     ) -> Segment:
         """Return the segment that has replaced this one. The damaged file is kept.
@@ -112,25 +112,25 @@ class Mender:
         self.damage.add(DamagedRange(start_offset=segment.base_offset, end_offset=end_offset, reason=problem, is_confirmed=True))
         await self.damage.save(self.directory)
 
-        mended = Segment(self.directory, segment.base_offset, index_interval_bytes=segment.index_interval_bytes, now_ms=self.clock.wall_ms())
-        mended.stage = CLEANED
-        mended.create()
+        repaired = Segment(self.directory, segment.base_offset, index_interval_bytes=segment.index_interval_bytes, now_ms=self.clock.wall_ms())
+        repaired.stage = CLEANED
+        repaired.create()
         try:
-            writer = SegmentWriter(mended, self.directory.files, epochs, timestamp_ms=segment.newest_ms())
+            writer = SegmentWriter(repaired, self.directory.files, epochs, timestamp_ms=segment.newest_ms())
             await self._copy_intact(segment, expected, writer, torn_offset)
             await writer.finish(segment.aborted, keeps_layout=segment.layout is not None)
         except BaseException:
-            mended.remove()
+            repaired.remove()
             raise
 
-        mended.enter(SWAP)
+        repaired.enter(SWAP)
         await self.directory.sync_later()
         segment.close()
         self.keep(file_name(segment.base_offset, LOG_SUFFIX))
         segment.remove()
-        mended.enter("")
+        repaired.enter("")
         await self.directory.sync_later()
-        return mended
+        return repaired
 
     async def _copy_intact(self, segment: Segment, expected: ExpectedSegment, writer: SegmentWriter, torn_offset: Offset) -> None:
         with closing(SegmentReader.open(self.directory.files, segment.path())) as reader:

@@ -14,12 +14,12 @@ from raftlog.storage.disk.handles import OpenFiles
 from raftlog.storage.log.log import Log
 
 
-class _Departure(NamedTuple):
+class _DeferredRename(NamedTuple):
     source: str
     task: asyncio.Task[None]
 
 
-class Departures:
+class DeferredRenames:
     """The logs of one log directory that still have their old names. After a crash, they are found as if they had not been removed yet."""
 
     def __init__(
@@ -31,11 +31,11 @@ class Departures:
         self._handles = handles
         self._after_wait = after_wait
         self._on_error = on_error
-        self._waiting: dict[str, _Departure] = {}  # By the new path.
+        self._waiting: dict[str, _DeferredRename] = {}  # By the new path.
 
     @property
     def paths(self) -> list[str]:
-        return [departure.source for departure in self._waiting.values()]
+        return [deferred.source for deferred in self._waiting.values()]
 
     def is_in_the_way(self, name: TopicPartition) -> bool:
         """True if a new log with this name would get the files of an old one. The disk may ignore case."""
@@ -57,7 +57,7 @@ class Departures:
     def rename(self, log: Log, path: str) -> None:
         """Give a log's directory another path, now or as soon as it is free. Raises StorageError."""
         if not self.try_rename(log, path):
-            self._waiting[path] = _Departure(log.directory, asyncio.get_running_loop().create_task(self._rename_later(log, path)))
+            self._waiting[path] = _DeferredRename(log.directory, asyncio.get_running_loop().create_task(self._rename_later(log, path)))
 
     async def _rename_later(self, log: Log, path: str) -> None:
         source = log.directory
@@ -77,10 +77,10 @@ class Departures:
 
     async def wait_for_all(self, *, timeout_s: float) -> None:
         if self._waiting:
-            await asyncio.wait([departure.task for departure in self._waiting.values()], timeout=timeout_s)
+            await asyncio.wait([deferred.task for deferred in self._waiting.values()], timeout=timeout_s)
 
     def abandon(self) -> None:
         """Leave the logs under their old names."""
-        for departure in self._waiting.values():
-            departure.task.cancel()
+        for deferred in self._waiting.values():
+            deferred.task.cancel()
         self._waiting.clear()

@@ -19,7 +19,7 @@ from raftlog.errors import FilesHeld, KafkaStorageError, StorageError, WrongDire
 from raftlog.ids import NO_BROKER_EPOCH, NO_UUID, BrokerEpoch, NodeId, Offset, TopicId, TopicPartition
 from raftlog.slices import in_slices
 from raftlog.storage.directories.closing import close_together
-from raftlog.storage.directories.deferred_renames import Departures
+from raftlog.storage.directories.deferred_renames import DeferredRenames
 from raftlog.storage.directories.directory_checkpoints import DirectoryCheckpoints
 from raftlog.storage.directories.directory_names import DELETED_SUFFIX, FUTURE_SUFFIX, STRAY_SUFFIX, find_partitions, is_deleted, unused_name
 from raftlog.storage.directories.new_logs import NewLogs
@@ -41,7 +41,7 @@ FLUSH_CHECK_INTERVAL_MS: Final = 1000  # For `flush.ms`; shorter if a topic's is
 FLUSH_CHECK_INTERVAL_MS_MIN: Final = 10
 PRODUCER_CHECK_INTERVAL_MS: Final = 60_000
 LOGS_PER_SLICE: Final = 500  # Looked at in one turn of the event loop. They take 1 ms.
-DEPARTURES_WAIT_S: Final = 3.0  # At a stop.
+RENAMES_WAIT_S: Final = 3.0  # At a stop.
 
 
 class LogDirectory(DirectoryCheckpoints):
@@ -69,7 +69,7 @@ class LogDirectory(DirectoryCheckpoints):
         self.on_damage: Callable[[TopicPartition], object] = lambda _name: None  # A log needs a repair.
         self.ignores_case = False
         self.before_drop: Callable[[LogDirectory, Log], object] = lambda _directory, _future: None  # It may set the future log aside.
-        self.departures = Departures(environment.files, handles, after_wait=self._departed_late, on_error=self.fail)
+        self.deferred_renames = DeferredRenames(environment.files, handles, after_wait=self._renamed_late, on_error=self.fail)
         self._on_failure = on_failure
         self._environment = environment
         self._settings = settings
@@ -194,9 +194,9 @@ class LogDirectory(DirectoryCheckpoints):
             if is_taken_over and not clean:
                 log.damage.doubt_gaps_above(max(point, cleaned))
             if name in counts and lacks_segments(log, counts[name], recovery_point=point, names=files, cleaned_offset=cleaned):
-                self.holed[name] = counts[name]
+                self.logs_missing_segments[name] = counts[name]
             elif not clean and (mark := mark_by_stray_indexes(log)) is not None:
-                self.holed[name] = mark
+                self.logs_missing_segments[name] = mark
             if files is not None and are_starts_intact and had_start == (name in log_starts):
                 log.damage.is_start_unexplained = has_unexplained_start(log, files)
             await asyncio.sleep(0)  # Other tasks run between two logs.
@@ -208,8 +208,8 @@ class LogDirectory(DirectoryCheckpoints):
         if clean:
             self._restore_topic_ids()
         self._find_losses(recovery_points, removed=removed)
-        if self.doubted:  # Before the checkpoint forgets it.
-            await self.write_inventory((self.inventory or inventory.Inventory()).doubting(map(str, self.doubted)))
+        if self.untrusted_logs:  # Before the checkpoint forgets it.
+            await self.write_inventory((self.inventory or inventory.Inventory()).doubting(map(str, self.untrusted_logs)))
         if is_taken_over:
             await self._take_over()
         for name in names:
@@ -258,7 +258,7 @@ class LogDirectory(DirectoryCheckpoints):
         return identity
 
     @property
-    def doubted(self) -> list[TopicPartition]:
+    def untrusted_logs(self) -> list[TopicPartition]:
         """The logs that may lack records which this directory had before the start."""
         return self.shortened + self.exchanged
 
@@ -288,7 +288,7 @@ class LogDirectory(DirectoryCheckpoints):
         if not self.was_closed_cleanly:  # Readers may have seen records that were not flushed.
             self.former_ends = {name: max(end, self.high_watermarks.get(name, 0)) for name, end in self.former_ends.items()}
         lost_id = any(log.topic_id == NO_UUID and log.flusher.recovery_point > log.log_start_offset for log in self.logs.values())
-        if self.vanished or self.doubted or self.holed or lost_id:
+        if self.vanished or self.untrusted_logs or self.logs_missing_segments or lost_id:
             self.closed_in = NO_BROKER_EPOCH
 
     def _take_clean_mark(self) -> bool:
@@ -351,7 +351,7 @@ class LogDirectory(DirectoryCheckpoints):
 
     def require_vacant(self, name: TopicPartition) -> None:
         """Raise FilesHeld if a former log still has this name."""
-        if self.departures.is_in_the_way(name):
+        if self.deferred_renames.is_in_the_way(name):
             raise FilesHeld(f"the former log {self._path(str(name))} is still open in another program")
 
     def rival_of(self, name: TopicPartition) -> TopicPartition | None:
@@ -383,17 +383,17 @@ class LogDirectory(DirectoryCheckpoints):
             log.abandon()
         else:
             self._forget(log.topic_partition)
-        self._depart(log, path)
+        self._rename_or_defer(log, path)
 
-    def _depart(self, log: Log, path: str) -> None:
+    def _rename_or_defer(self, log: Log, path: str) -> None:
         """Rename the directory of a log that is out of use, now or when it is free. Raises StorageError."""
         source = log.directory
-        self.departures.rename(log, path)
-        if not self.departures.is_expected(path):
+        self.deferred_renames.rename(log, path)
+        if not self.deferred_renames.is_expected(path):
             self._thaw(log, source)
         self._work.set()
 
-    async def _departed_late(self, log: Log, source: str) -> None:
+    async def _renamed_late(self, log: Log, source: str) -> None:
         await self.sync_names()
         self._thaw(log, source)
         await self._checkpoint_logs()
@@ -413,7 +413,7 @@ class LogDirectory(DirectoryCheckpoints):
         self._checkpoints.freeze(name)
         self.high_watermarks.pop(name, None)
         self.cleaned_offsets.pop(name, None)
-        self.holed.pop(name, None)
+        self.logs_missing_segments.pop(name, None)
         self._to_flush.discard(name)
         log.abandon()
         return log
@@ -421,7 +421,7 @@ class LogDirectory(DirectoryCheckpoints):
     def _rename(self, log: Log, ending: str) -> str:
         renamed = self._path_with(log.topic_partition, ending)
         try:
-            self._depart(log, renamed)
+            self._rename_or_defer(log, renamed)
         except StorageError as error:
             raise KafkaStorageError(str(error)) from error
         return renamed
@@ -459,7 +459,7 @@ class LogDirectory(DirectoryCheckpoints):
         self.require_vacant(name)
         self.vanished.pop(name, None)
         self._checkpoints.forget(name, known=self.logs)
-        if not self.departures.try_rename(log, self._path(str(name))):
+        if not self.deferred_renames.try_rename(log, self._path(str(name))):
             raise FilesHeld(f"a file in {log.directory} is open in another program")
         del self.futures[name]
         if name in source.high_watermarks:
@@ -493,7 +493,7 @@ class LogDirectory(DirectoryCheckpoints):
 
         Return False if the directory is offline. Then `path` must stay as it is.
         """
-        await self.departures.wait_for(path)
+        await self.deferred_renames.wait_for(path)
         try:
             await self.checkpoint_recovery_points()
             await self.sync_names()
@@ -644,7 +644,7 @@ class LogDirectory(DirectoryCheckpoints):
         self.abandon()
         for known in (self.logs, self.high_watermarks, self.cleaned_offsets, self.futures):
             known.clear()
-        self.departures.on_gone()
+        self.deferred_renames.on_gone()
 
     # --- closing ------------------------------------------------------------------------------------------------------
 
@@ -653,7 +653,7 @@ class LogDirectory(DirectoryCheckpoints):
 
         If a log can't be closed, that is logged, and the next start checks all logs.
         """
-        await self.departures.wait_for_all(timeout_s=DEPARTURES_WAIT_S)
+        await self.deferred_renames.wait_for_all(timeout_s=RENAMES_WAIT_S)
         if self._unlock is None:
             return
         self._background.cancel()
@@ -665,7 +665,7 @@ class LogDirectory(DirectoryCheckpoints):
         try:
             await self._checkpoint_logs()
             await self.checkpoint_topic_ids()
-            problems += [f"the former log {path} is open in another program" for path in self.departures.paths]  # It was not flushed.
+            problems += [f"the former log {path} is open in another program" for path in self.deferred_renames.paths]  # It was not flushed.
             is_locked = self._unlock is not None  # It may have failed or been abandoned meanwhile.
             if is_locked and not problems and not any(log.failed for log in self.logs.values()):
                 # The mark promises that all files of all logs are on disk as they were closed: the next start checks none of them.
@@ -705,7 +705,7 @@ class LogDirectory(DirectoryCheckpoints):
         self._release()
 
     def _release(self) -> None:
-        self.departures.abandon()
+        self.deferred_renames.abandon()
         if self._file_system is not None:
             self._file_system.close()
             self._file_system = None

@@ -24,7 +24,9 @@ class DirectoryCheckpoints:
         self.failure: str | None = None  # Why the directory is offline.
         self.vanished: dict[TopicPartition, Offset] = {}  # Logs that only the checkpoint still has. It keeps them until they are accepted.
         self.inventory: inventory.Inventory | None = None  # As it is on disk.
-        self.holed: dict[TopicPartition, int] = {}  # Logs with fewer segments than they had. The checkpoint keeps that number until they are judged.
+        self.logs_missing_segments: dict[
+            TopicPartition, int
+        ] = {}  # Logs with fewer segments than they had. The checkpoint keeps that number until they are judged.
         self._files = files
         self._checkpoints = OffsetCheckpoints(files, path, tags=self._tags)
         self._cuts = self._cuts_written = 0  # How often a log was cut at either end, and how many of these cuts are in the checkpoints.
@@ -75,7 +77,7 @@ class DirectoryCheckpoints:
     def _segment_counts(self, points: Mapping[TopicPartition, Offset]) -> dict[TopicPartition, int]:
         """Compacted logs are left out, because compaction joins segments."""
         logs = ((name, log) for name, log in self.logs.items() if len(log.segments) > 1 and not log.config.compacts)
-        return {name: mark_of(log, min(points.get(name, 0), log.flusher.promised_offset)) for name, log in logs} | self.holed
+        return {name: mark_of(log, min(points.get(name, 0), log.flusher.promised_offset)) for name, log in logs} | self.logs_missing_segments
 
     async def write_inventory(self, content: inventory.Inventory) -> None:
         """Raises StorageError."""

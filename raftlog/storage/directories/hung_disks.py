@@ -30,7 +30,7 @@ PROBE_FILE: Final = "raftlog-probe.tmp"
 logger = logging.getLogger("raftlog.storage.hangs")  # Operators set its level by this name.
 
 
-class DiskWatch:
+class HungDiskWatch:
     """Watches the log directories of a broker. Call `look` with each heartbeat."""
 
     def __init__(self, environment: Environment, settings: Settings, directories: Sequence[LogDirectory]) -> None:

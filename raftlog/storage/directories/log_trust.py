@@ -16,14 +16,14 @@ from raftlog.storage.side_files.identity_files import scrub_identity
 from raftlog.storage.side_files.inventory import Inventory
 
 
-class Standing:
-    """Change `durable`, `doubtful`, `accepted`, `old_copies` and `broker_epoch`, then call `save`. See `Inventory` for their meaning."""
+class LogTrust:
+    """Change `durable`, `untrusted`, `accepted`, `old_copies` and `broker_epoch`, then call `save`. See `Inventory` for their meaning."""
 
     def __init__(self, environment: Environment, directories: Sequence[LogDirectory]) -> None:
         self.incarnation_id = uuid.UUID(int=environment.random.getrandbits(128), version=4)  # It identifies this process.
         self.broker_epoch: BrokerEpoch = NO_BROKER_EPOCH
         self.durable: set[TopicPartition] = set()
-        self.doubtful: set[TopicPartition] = set()
+        self.untrusted: set[TopicPartition] = set()
         self.accepted: set[TopicPartition] = set()
         self.ahead: set[LogDirectory] = set()  # They have seen a registration that the metadata does not show.
         self.old_copies: set[LogDirectory] = set()
@@ -43,13 +43,13 @@ class Standing:
         self._found = {directory: directory.inventory or Inventory() for directory in self._online}
         self._is_new = is_new or any(found.is_new for found in self._found.values())
         for directory, found in self._found.items():
-            self.durable |= (_names(found.durable) & directory.logs.keys()) - set(directory.doubted)
-            self.doubtful |= _names(found.doubtful) | set(directory.doubted)
+            self.durable |= (_names(found.durable) & directory.logs.keys()) - set(directory.untrusted_logs)
+            self.untrusted |= _names(found.doubtful) | set(directory.untrusted_logs)
             self.accepted |= _names(found.accepted)
             self.old_copies |= {directory} if found.is_old_copy else set()
         # A replica that was only blocked may have got its log while one of the directories was offline. The others know that.
         for known in filter(None, (directory.inventory for directory in self._online)):
-            self.accepted &= self.doubtful | _names(known.accepted)
+            self.accepted &= self.untrusted | _names(known.accepted)
 
     def note_registration(self, *, broker_epoch: BrokerEpoch, incarnation_id: uuid.UUID, directories: Container[DirectoryId]) -> bool:
         """Note an earlier registration with these directories. Return True if one of them shows no sign of it, and so is an old copy."""
@@ -77,7 +77,7 @@ class Standing:
         """Use up the acceptance for these lost logs. They are doubtful on disk before they may be created."""
         accepted = set(names)
         self._is_new = False
-        self.doubtful |= accepted
+        self.untrusted |= accepted
         self.durable -= accepted
         self._accepting_now |= accepted
         await self.save()
@@ -126,7 +126,7 @@ class Standing:
             is_old_copy=directory in self.old_copies,
             durable=tuple(sorted(str(name) for name in self.durable if name in directory.logs)),
             accepted=tuple(sorted(map(str, self.accepted | self._accepting_now))),
-            doubtful=tuple(sorted(map(str, self.doubtful))),
+            doubtful=tuple(sorted(map(str, self.untrusted))),
         )
 
 

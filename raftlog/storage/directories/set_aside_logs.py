@@ -40,7 +40,7 @@ DAMAGED_REASON: Final = f"the reason is not known, as {DESCRIPTION} is damaged"
 _NAME: Final = re.compile(rf"{re.escape(PREFIX)}([a-zA-Z0-9._-]+)-(\d+)\.[0-9a-f]{{32}}{STRAY_SUFFIX}")
 
 
-class Aside(msgspec.Struct, frozen=True, kw_only=True):
+class SetAsideInfo(msgspec.Struct, frozen=True, kw_only=True):
     """The content of `aside.json`. Records below `start_offset` were deleted before. `end_offset` is exclusive, and -1 if it is not known."""
 
     version: int = VERSION
@@ -82,7 +82,7 @@ def is_restored(files: Files, path: str) -> bool:
     return files.exists(f"{path}/{RESTORED}")
 
 
-def read(files: Files, path: str, *, now_ms: int) -> Aside:
+def read(files: Files, path: str, *, now_ms: int) -> SetAsideInfo:
     """Return the description. If it is missing or damaged, return what the files tell. Raises StorageError, also for another version."""
     is_described = files.exists(f"{path}/{DESCRIPTION}")
     if is_described and (found := _parse(f"{path}/{DESCRIPTION}", files.read(f"{path}/{DESCRIPTION}"))) is not None:
@@ -95,7 +95,7 @@ def read(files: Files, path: str, *, now_ms: int) -> Aside:
     except StorageError:
         topic_id = NO_UUID
     segments = segments_in(files, path)
-    return Aside(
+    return SetAsideInfo(
         topic=match[1],
         partition=int(match[2]),
         topic_id=format_uuid(topic_id),
@@ -107,13 +107,13 @@ def read(files: Files, path: str, *, now_ms: int) -> Aside:
     )
 
 
-def _parse(path: str, content: bytes) -> Aside | None:
+def _parse(path: str, content: bytes) -> SetAsideInfo | None:
     """Return None if the content is damaged."""
     try:
         version = msgspec.json.decode(content, type=dict).get("version")
         if isinstance(version, int) and version != VERSION:
             raise StorageError(f"{path} can't be read: it has version {version}, and this release reads version {VERSION}")
-        return msgspec.json.decode(content, type=Aside)
+        return msgspec.json.decode(content, type=SetAsideInfo)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
         return None
 
@@ -130,9 +130,9 @@ def size_of(files: Files, path: str) -> int:
     return size_bytes
 
 
-def describe(log: Log, *, start_offset: Offset, size_bytes: int, reason: str, now_ms: int) -> Aside:
+def describe(log: Log, *, start_offset: Offset, size_bytes: int, reason: str, now_ms: int) -> SetAsideInfo:
     """Return the description of a log's records from `start_offset` on."""
-    return Aside(
+    return SetAsideInfo(
         topic=log.topic_partition.topic,
         partition=log.topic_partition.partition,
         topic_id=format_uuid(log.topic_id),
@@ -158,7 +158,7 @@ def stem_for(name: TopicPartition) -> str:
     return f"{PREFIX}{name.topic[:room]}-{name.partition}"
 
 
-async def complete(files: Files, path: str, aside: Aside) -> None:
+async def complete(files: Files, path: str, aside: SetAsideInfo) -> None:
     """Bring the segments and the directory's name to disk, then write the description. Raises StorageError."""
     await _sync(files, path)
     await files.sync_directory_later(_parent(path))
@@ -175,7 +175,7 @@ async def _sync(files: Files, path: str) -> None:
     await files.sync_directory_later(path)
 
 
-async def copy_tail(files: Files, log: Log, offset: Offset, *, reason: str, now_ms: int) -> tuple[str, Aside]:
+async def copy_tail(files: Files, log: Log, offset: Offset, *, reason: str, now_ms: int) -> tuple[str, SetAsideInfo]:
     """Copy the batches that reach `offset` or beyond, and return the path and the description once they are on disk.
 
     A copy of the same batches from before a crash is used again if it is whole. Raises StorageError if the copy can't be written,

@@ -14,12 +14,12 @@ from raftlog.errors import StorageError
 from raftlog.system import descriptors, page_cache
 
 CACHED_FOR_S: Final = 0.001  # Pages that were in the cache so recently are taken to be still there.
-LOANS_MAX: Final = 1024  # In this process. Each may come to keep a descriptor. Beyond it, the records of further files are copied.
+PINS_MAX: Final = 1024  # In this process. Each may come to keep a descriptor. Beyond it, the records of further files are copied.
 
-_loans: Final[dict[int, os.stat_result | None]] = {}  # By `id`. A loan that keeps its file open has the status of that file.
+_pins: Final[dict[int, os.stat_result | None]] = {}  # By `id`. A loan that keeps its file open has the status of that file.
 
 
-class LendingFile(File, Protocol):
+class ZeroCopyFile(File, Protocol):
     """The part of OsFile that is used here."""
 
     def fileno(self) -> int: ...
@@ -27,41 +27,41 @@ class LendingFile(File, Protocol):
 
 
 @functools.cache
-def loans_max() -> int:
-    return min(LOANS_MAX, descriptors.limit() // 8)
+def pins_max() -> int:
+    return min(PINS_MAX, descriptors.limit() // 8)
 
 
-def has_room_for_loan() -> bool:
-    return len(_loans) < loans_max()
+def has_room_for_pin() -> bool:
+    return len(_pins) < pins_max()
 
 
 def is_kept(fd: int) -> bool:
     """Return True if a loan keeps this file open, because a range of it is not sent yet. Raises OSError."""
     status = os.fstat(fd)
-    return any(kept is not None and os.path.samestat(kept, status) for kept in _loans.copy().values())
+    return any(kept is not None and os.path.samestat(kept, status) for kept in _pins.copy().values())
 
 
-class Loan:
+class FilePin:
     """The unsent ranges of one open file share this. It ends with the last of them."""
 
     __slots__ = ("__weakref__", "file", "path")
 
-    def __init__(self, file: LendingFile, path: str) -> None:
-        self.file: LendingFile | None = file
+    def __init__(self, file: ZeroCopyFile, path: str) -> None:
+        self.file: ZeroCopyFile | None = file
         self.path = path
-        _loans[id(self)] = None
+        _pins[id(self)] = None
 
-    def keep(self, file: LendingFile) -> None:
+    def keep(self, file: ZeroCopyFile) -> None:
         """Take the descriptor of a file that is being closed, and close it at the end of the loan."""
         try:
-            _loans[id(self)] = os.fstat(file.fileno())
+            _pins[id(self)] = os.fstat(file.fileno())
             self.file = file
         except OSError:
             self.file = None
             file.close()
 
     def __del__(self) -> None:
-        if _loans.pop(id(self), None) is not None and self.file is not None:
+        if _pins.pop(id(self), None) is not None and self.file is not None:
             # The last close of a removed file frees its blocks, which takes long. An executor has locks, which a finalizer must not take.
             with contextlib.suppress(OSError, RuntimeError):
                 if not os.fstat(self.file.fileno()).st_nlink:
@@ -73,11 +73,11 @@ class Loan:
 class OsFileRange(FileRange):
     """A range that was in the page cache at `cached_s` of `time.monotonic`."""
 
-    __slots__ = ("__weakref__", "_cached_s", "_loan", "_position", "_size_bytes")
+    __slots__ = ("__weakref__", "_cached_s", "_pin", "_position", "_size_bytes")
 
-    def __init__(self, loan: Loan, position: int, size_bytes: int, head: Buffer, cached_s: float) -> None:
+    def __init__(self, pin: FilePin, position: int, size_bytes: int, head: Buffer, cached_s: float) -> None:
         self.head = head
-        self._loan: Loan | None = loan
+        self._pin: FilePin | None = pin
         self._position = position
         self._size_bytes = size_bytes
         self._cached_s = cached_s
@@ -95,7 +95,7 @@ class OsFileRange(FileRange):
         self._position += sent_bytes
         self._size_bytes -= sent_bytes
         if not self._size_bytes:
-            self._loan = None
+            self._pin = None
         return sent_bytes
 
     async def read(self) -> Buffer:
@@ -105,11 +105,11 @@ class OsFileRange(FileRange):
             raise self._lost()
         return copy
 
-    def _file(self) -> LendingFile:
-        if self._loan is None or self._loan.file is None:
+    def _file(self) -> ZeroCopyFile:
+        if self._pin is None or self._pin.file is None:
             raise self._lost()
-        return self._loan.file
+        return self._pin.file
 
     def _lost(self) -> StorageError:
-        assert self._loan is not None
-        return StorageError(f"{self._loan.path} was closed or cut before its records were sent")
+        assert self._pin is not None
+        return StorageError(f"{self._pin.path} was closed or cut before its records were sent")

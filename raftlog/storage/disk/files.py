@@ -25,7 +25,7 @@ from aiofiles.ospath import wrap
 from raftlog.environment import Buffer, DiskWait, Records, Space
 from raftlog.errors import StorageError, WrongDirectory
 from raftlog.storage.disk.disk_waits import OS_WAITS
-from raftlog.storage.disk.file_ranges import CACHED_FOR_S, Loan, OsFileRange, has_room_for_loan, is_kept
+from raftlog.storage.disk.file_ranges import CACHED_FOR_S, FilePin, OsFileRange, has_room_for_pin, is_kept
 from raftlog.storage.disk.file_systems import OsFileSystem
 from raftlog.storage.disk.spare_descriptors import SPARE, is_shortage
 from raftlog.system import file_systems, page_cache
@@ -101,16 +101,16 @@ class _Syncs:
 class OsFile:
     """One open file; see `environment.File`."""
 
-    __slots__ = ("_cached", "_can_lend", "_fd", "_loan", "_pages", "_path", "_syncs")
+    __slots__ = ("_cached", "_supports_zero_copy", "_fd", "_pin", "_pages", "_path", "_syncs")
 
     def __init__(self, path: str, fd: int) -> None:
         self._path = path
         self._fd = fd
         self._syncs = _Syncs()
         self._pages = page_cache.Pages(fd)
-        self._can_lend: bool | None = None
-        self._cached = (0, 0, 0.0)  # The offset and size of the last range that `lend` has found in the cache, and when.
-        self._loan: weakref.ref[Loan] | None = None
+        self._supports_zero_copy: bool | None = None
+        self._cached = (0, 0, 0.0)  # The offset and size of the last range that `zero_copy_range` has found in the cache, and when.
+        self._pin: weakref.ref[FilePin] | None = None
 
     def size(self) -> int:
         try:
@@ -199,10 +199,10 @@ class OsFile:
         data = await self._in_thread(lambda fd: page_cache.read_around(fd, offset, size_bytes))
         return await self.read_at_cold(offset, size_bytes) if data is None else data
 
-    def can_lend(self) -> bool:
-        if self._can_lend is None:
-            self._can_lend = self._reads_without_waiting() and page_cache.is_visible()
-        return self._can_lend
+    def supports_zero_copy(self) -> bool:
+        if self._supports_zero_copy is None:
+            self._supports_zero_copy = self._reads_without_waiting() and page_cache.is_visible()
+        return self._supports_zero_copy
 
     def _reads_without_waiting(self) -> bool:
         """Return False if the file system refuses RWF_NOWAIT. It may then wait even for cached pages."""
@@ -219,26 +219,26 @@ class OsFile:
     def is_cached(self, offset: int, size_bytes: int) -> bool:
         return self._pages.are_cached(offset, size_bytes)
 
-    def lend(self, offset: int, size_bytes: int, head: Buffer) -> Records | None:
-        loan = None if self._loan is None else self._loan()
-        if loan is None:
-            if not has_room_for_loan():
+    def zero_copy_range(self, offset: int, size_bytes: int, head: Buffer) -> Records | None:
+        pin = None if self._pin is None else self._pin()
+        if pin is None:
+            if not has_room_for_pin():
                 return b""
-            loan = Loan(self, self._path)
-            self._loan = weakref.ref(loan)
+            pin = FilePin(self, self._path)
+            self._pin = weakref.ref(pin)
         now_s = time.monotonic()
         cached_offset, cached_bytes, cached_s = self._cached
         if cached_offset != offset or cached_bytes != size_bytes or now_s > cached_s + CACHED_FOR_S:
             if not self.is_cached(offset, size_bytes):
                 return None
             self._cached, cached_s = (offset, size_bytes, now_s), now_s
-        return OsFileRange(loan, offset, size_bytes, head, cached_s)
+        return OsFileRange(pin, offset, size_bytes, head, cached_s)
 
     async def load(self, offset: int, size_bytes: int) -> None:
         await self._in_thread(lambda fd: SPARE.call(page_cache.load, fd, offset, size_bytes))
 
     async def is_in_flight(self, offset: int) -> bool:
-        if not self.can_lend():
+        if not self.supports_zero_copy():
             return False
 
         def look(fd: int) -> bool:
@@ -302,11 +302,11 @@ class OsFile:
         if self._fd >= 0:
             fd, self._fd = self._fd, -1
             self._pages.close()
-            loan = None if self._loan is None else self._loan()
-            if loan is None:
+            pin = None if self._pin is None else self._pin()
+            if pin is None:
                 os.close(fd)
             else:
-                loan.keep(OsFile(self._path, fd))
+                pin.keep(OsFile(self._path, fd))
 
 
 _read_later: Final = wrap(OsFile.read_at)

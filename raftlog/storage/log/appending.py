@@ -9,7 +9,7 @@ from typing import NamedTuple, TypeAlias
 from raftlog.compiled import mypyc_attr
 from raftlog.core.log.producers import AppendedBatch
 from raftlog.core.log.transactions import Verification
-from raftlog.core.log.unknown_producers import Newcomers
+from raftlog.core.log.unknown_producers import UnknownProducers
 from raftlog.environment import Buffer
 from raftlog.errors import CorruptMessage, InvalidRecord, KafkaStorageError, NotEnoughReplicas, RaftlogError, RecordListTooLarge, StorageError
 from raftlog.ids import NO_TIMESTAMP, LeaderEpoch, Offset
@@ -81,7 +81,7 @@ class LogAppends(LogState):
         now_ms: int,
         origin: int = AppendOrigin.CLIENT,
         verification: Verification | None = None,
-        newcomers: Newcomers | None = None,
+        unknown_producers: UnknownProducers | None = None,
     ) -> Appended:
         """Validate the batches, give them offsets and the leader epoch, and write them in one call. `records` is not kept.
 
@@ -102,7 +102,7 @@ class LogAppends(LogState):
         if len(headers) == 1:
             header = headers[0]
             if header.producer_id >= 0:
-                duplicate = self.producers.check(header, sequences=from_client, verification=verification, newcomers=newcomers)
+                duplicate = self.producers.check(header, sequences=from_client, verification=verification, unknown_producers=unknown_producers)
                 if duplicate is not None:
                     return self._as_appended(duplicate, stamps=stamps)
             first_offset = self.log_end_offset
@@ -112,7 +112,7 @@ class LogAppends(LogState):
                 self._append((start, view[EPOCH_END:]), placed, size_bytes, leader_epoch, now_ms)
                 return Appended(first_offset, self.log_end_offset - 1, NO_TIMESTAMP, size_bytes, self.earliest_offset)
         else:
-            duplicate = self.producers.check_all(headers, sequences=from_client, verification=verification, newcomers=newcomers)
+            duplicate = self.producers.check_all(headers, sequences=from_client, verification=verification, unknown_producers=unknown_producers)
             if duplicate is not None:
                 return self._as_appended(duplicate, stamps=stamps)
         return self._append_several(view, headers, leader_epoch, now_ms, stamps=stamps)

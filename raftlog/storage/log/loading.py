@@ -27,7 +27,7 @@ from raftlog.protocol.batches import HEADER_BYTES, MAGIC, BatchHeader, parse_hea
 from raftlog.slices import in_slices
 from raftlog.storage.damage.epoch_scan import epochs_in
 from raftlog.storage.damage.inspection import ExpectedSegment, has_known_epoch
-from raftlog.storage.damage.mending import Mender
+from raftlog.storage.damage.mending import SegmentRepairer
 from raftlog.storage.damage.ranges import DAMAGE_FILE, DAMAGED_SUFFIX, OFFSET_MAX, DamagedRange, LogDamage
 from raftlog.storage.disk.handles import PartitionDirectory
 from raftlog.storage.log.producer_snapshots import SNAPSHOT_SUFFIX, ProducerSnapshots
@@ -81,7 +81,7 @@ class _Gap(NamedTuple):
     position: int
 
 
-class Mended(Exception):
+class SegmentRepaired(Exception):
     """A segment was changed after its first batches were replayed. Load the log again."""
 
 
@@ -107,7 +107,7 @@ class Loader:
     snapshots: ProducerSnapshots = field(init=False)
     cut_bytes: int = 0
     damage: LogDamage = field(default_factory=LogDamage)
-    mended: set[Offset] = field(default_factory=set)  # The segments that have raised `Mended`, also in earlier attempts.
+    repaired: set[Offset] = field(default_factory=set)  # The segments that have raised `SegmentRepaired`, also in earlier attempts.
     is_start_unknown: bool = False  # The checkpoint of the log starts is missing or damaged.
     are_epochs_rebuilt: bool = False
     recovered_offset: Offset = 0  # The end of the last batch that the recovery has read.
@@ -128,13 +128,13 @@ class Loader:
         try:
             return await self._load_segments(names)
         except StorageError:
-            await self._mend_unreadable()
+            await self._repair_unreadable()
             raise
 
     async def _load_segments(self, names: set[str]) -> Loaded:
         closed_offset = self.recovery_point if self.clean_shutdown else None
         end_offset, first = await self._trusted(names)
-        await self._mend_flushed(first)
+        await self._repair_flushed(first)
         marked = None if self.clean_shutdown or first == len(self.segments) else self._resume(self.segments[first], names)
         if marked is not None:
             end_offset = marked.end_offset
@@ -217,7 +217,7 @@ class Loader:
             if is_begun and _base_of(name) == base_offset and not name.endswith(LOG_SUFFIX):
                 continue  # The file belongs to the new segment.
             if name.endswith(LOG_SUFFIX) and _base_of(name) == base_offset and DAMAGE_FILE in names:
-                self._mender.keep(name)  # It was a repair.
+                self._repairer.keep(name)  # It was a repair.
             elif name.endswith(SUFFIXES) and base_offset <= _base_of(name) < end_offset:
                 self.directory.remove(name)
         segment.enter("")
@@ -264,7 +264,7 @@ class Loader:
             await probe.load_indexes()
             if not any(header.last_offset >= offset for header, _ in probe.batches_from(offset)):
                 return False
-            return await self._mender.reaches(probe, offset)  # No CRC covers that offset.
+            return await self._repairer.reaches(probe, offset)  # No CRC covers that offset.
         except (StorageError, CorruptMessage):
             return False
         finally:
@@ -282,8 +282,8 @@ class Loader:
         self.damage.rebuilt += (RebuiltFile(path, str(reason)),)
 
     @property
-    def _mender(self) -> Mender:
-        return Mender(self.directory, self.clock, self.damage, cleaned_offset=self.cleaned_offset)
+    def _repairer(self) -> SegmentRepairer:
+        return SegmentRepairer(self.directory, self.clock, self.damage, cleaned_offset=self.cleaned_offset)
 
     def _segment(self, base_offset: Offset) -> Segment:
         return Segment(self.directory, base_offset, index_interval_bytes=self.index_interval_bytes, now_ms=self.clock.wall_ms())
@@ -338,7 +338,7 @@ class Loader:
             return self.segments[first].base_offset, first
         end_offset, problem = await self._load_tail()
         is_end_unexpected = self.recovery_point > 0 and end_offset != self.recovery_point
-        if (problem is not None or is_end_unexpected or not self._has_last_epoch()) and await self._mend(len(self.segments) - 1):
+        if (problem is not None or is_end_unexpected or not self._has_last_epoch()) and await self._repair(len(self.segments) - 1):
             end_offset, problem = await self._load_tail()
         if problem is None:
             if not self._has_last_epoch():
@@ -399,35 +399,35 @@ class Loader:
             is_end_known=is_closed,
         )
 
-    async def _mend(self, place: int) -> bool:
+    async def _repair(self, place: int) -> bool:
         """Replace a segment if its batches are damaged. Return whether they were."""
         segment, expected = self.segments[place], self._expected(place)
-        problem = await self._mender.problem_of(segment, expected)
+        problem = await self._repairer.problem_of(segment, expected)
         if problem is not None:
-            self.segments[place] = await self._mender.mend(segment, expected, self.epochs, problem, torn_offset=self._torn_offset)
+            self.segments[place] = await self._repairer.repair(segment, expected, self.epochs, problem, torn_offset=self._torn_offset)
         return problem is not None
 
-    async def _mend_flushed(self, first: int) -> None:
+    async def _repair_flushed(self, first: int) -> None:
         """Mend the segments that are read again although they were on disk, for example because an index is missing."""
         for place in range(first, len(self.segments)):
             is_closed = place < len(self.segments) - 1
             if self.clean_shutdown or (is_closed and self.segments[place + 1].base_offset < self._torn_offset):
-                await self._mend(place)
+                await self._repair(place)
         if first < len(self.segments) and any(found.end_offset > self.segments[first].base_offset for found in self.damage.ranges):
             self.damage.replay_from(self.segments[first].base_offset)
 
-    async def _mend_unreadable(self) -> None:
+    async def _repair_unreadable(self) -> None:
         """Raise Mended if a segment has a bad block. That is damage to one log, and no failure of the whole disk."""
         for place, segment in enumerate(self.segments):
-            if segment.base_offset not in self.mended and (problem := await self._mender.read_error_of(segment)):
-                await self._mend_and_begin_again(place, problem)
+            if segment.base_offset not in self.repaired and (problem := await self._repairer.read_error_of(segment)):
+                await self._repair_and_begin_again(place, problem)
 
-    async def _mend_and_begin_again(self, place: int, problem: str) -> NoReturn:
+    async def _repair_and_begin_again(self, place: int, problem: str) -> NoReturn:
         segment = self.segments[place]
-        self.mended.add(segment.base_offset)
+        self.repaired.add(segment.base_offset)
         self.damage.replay_from(segment.base_offset)  # The next attempt reads the producers without the missing batches.
-        await self._mender.mend(segment, self._expected(place), self.stored_epochs, problem, torn_offset=self._torn_offset)
-        raise Mended
+        await self._repairer.repair(segment, self._expected(place), self.stored_epochs, problem, torn_offset=self._torn_offset)
+        raise SegmentRepaired
 
     def _first_to_recover(self, names: set[str]) -> Generator[None, None, int]:
         for place, segment in enumerate(self.segments):
@@ -580,16 +580,16 @@ class Loader:
         """Save what is intact behind the first bad batch, at `end_offset`. Raises Mended if no crash explains that batch."""
         segment = self.segments[place]
         expected = self._expected(place)
-        may_mend = segment.base_offset not in self.mended
-        if may_mend and (end_offset < self._torn_offset or await self._mender.has_false_offset(segment, expected)):
-            problem = await self._mender.problem_of(segment, expected)
+        may_repair = segment.base_offset not in self.repaired
+        if may_repair and (end_offset < self._torn_offset or await self._repairer.has_false_offset(segment, expected)):
+            problem = await self._repairer.problem_of(segment, expected)
             if problem is not None:
-                await self._mend_and_begin_again(place, problem)
+                await self._repair_and_begin_again(place, problem)
         last = segment.last_header()
-        if may_mend and last is not None and self._is_epoch_contradicted(segment, last):
+        if may_repair and last is not None and self._is_epoch_contradicted(segment, last):
             logger.warning("%s: cut at offset %d: the next batch has a lower epoch", self.directory, last.base_offset)
             await self._cut_and_begin_again(place, segment.size_bytes - last.size_bytes)
-        await self._mender.keep_tail(segment, expected)
+        await self._repairer.keep_tail(segment, expected)
 
     def _is_epoch_contradicted(self, segment: Segment, last: BatchHeader) -> bool:
         """True if only `last` vouches for its epoch, and the batch that follows it has a lower one.
@@ -613,11 +613,11 @@ class Loader:
         """Cut a segment before an intact batch that can't be believed, and keep its bytes aside."""
         segment = self.segments[place]
         segment.size_bytes = position
-        await self._mender.keep_tail(segment, self._expected(place))
+        await self._repairer.keep_tail(segment, self._expected(place))
         segment.file.truncate(position)
         segment.file.sync()
-        self.mended.add(segment.base_offset)
-        raise Mended
+        self.repaired.add(segment.base_offset)
+        raise SegmentRepaired
 
     async def _check_last_offset(self, place: int) -> None:
         """Raise Mended if the last batch of a recovered segment follows a gap, and nothing vouches for its offset.
@@ -626,14 +626,14 @@ class Loader:
         log that this replica was copying, so it can fetch the batch again.
         """
         segment, gap = self.segments[place], self.last_gap
-        if gap is None or self.clean_shutdown or segment.base_offset in self.mended:
+        if gap is None or self.clean_shutdown or segment.base_offset in self.repaired:
             return
         expected = self._expected(place)
         if expected.end_offset == self.recovered_offset:
             return
-        problem = await self._mender.problem_of(segment, expected)
+        problem = await self._repairer.problem_of(segment, expected)
         if problem is not None and (expected.is_closed or gap.start_offset < self.recovery_point):
-            await self._mend_and_begin_again(place, problem)
+            await self._repair_and_begin_again(place, problem)
         vouched_offset = self._valid_gaps_end if expected.is_closed else self.recovery_point
         if self.recovered_offset <= vouched_offset:
             return
@@ -645,12 +645,12 @@ class Loader:
         """Raise Mended if the last batch was on disk with another epoch. No later batch contradicts it."""
         segment = self.segments[place]
         last = segment.last_header()
-        if last is None or self.clean_shutdown or segment.base_offset in self.mended:
+        if last is None or self.clean_shutdown or segment.base_offset in self.repaired:
             return
         if last.end_offset <= self._torn_offset and not has_known_epoch(last, self.stored_epochs):
-            problem = await self._mender.problem_of(segment, self._expected(place))
+            problem = await self._repairer.problem_of(segment, self._expected(place))
             if problem is not None:
-                await self._mend_and_begin_again(place, problem)
+                await self._repair_and_begin_again(place, problem)
 
     def _recovered(self, segment: Segment, epochs: RecoveredEpochs, found: list[Found]) -> None:
         for position, header, _ in found:

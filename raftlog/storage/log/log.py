@@ -21,7 +21,7 @@ from raftlog.errors import KafkaStorageError, StorageError
 from raftlog.ids import NO_UUID, Offset, TopicId, TopicPartition
 from raftlog.storage.disk.handles import PartitionDirectory
 from raftlog.storage.log.appending import LogAppends
-from raftlog.storage.log.loading import Loaded, Loader, Mended
+from raftlog.storage.log.loading import Loaded, Loader, SegmentRepaired
 from raftlog.storage.log.log_identity import LogIdentity, identify
 from raftlog.storage.log.producer_snapshots import ProducerSnapshots
 from raftlog.storage.log.rebuilding import LogRebuilds
@@ -98,13 +98,13 @@ class Log(LogAppends, LogRebuilds, TieredLog):
             is_synced_later=is_synced_later,
             is_start_unknown=is_start_unknown,
             topic_id=topic_id,
-            mended=set(),
+            repaired=set(),
         )
         loaded = None
         while loaded is None:  # Each segment is mended at most once.
             try:
                 loaded = await loader().load()
-            except Mended:
+            except SegmentRepaired:
                 directory.handles.close_in(directory.path)
         log = cls(directory, loaded, topic_partition=topic_partition, topic_id=topic_id, config=config, clock=clock)
         if loaded.are_epochs_rebuilt:

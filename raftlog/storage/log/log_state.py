@@ -73,8 +73,8 @@ class LogState:
         self.keeps_tombstones = False  # And markers, while the whole log is read for the archive. A round that has begun may still remove some.
         self.compaction_limit: Offset | None = None  # While a moment is uploaded, no record from this offset on replaces another.
         self.purge_count = 0  # Grows when compaction removes tombstones or markers. A reader that has begun may miss them.
-        self.lent_offset: Offset = 0  # Sockets may refer to the pages of records below it. See zero_copy.py.
-        self.may_lend = True  # False while the log is prepared for a truncation.
+        self.zero_copy_end_offset: Offset = 0  # Sockets may refer to the pages of records below it. See zero_copy.py.
+        self.allows_zero_copy = True  # False while the log is prepared for a truncation.
         self.failed = False  # The disk refused something that can't be undone.
 
     def reconfigure(self, config: TopicConfig) -> None:

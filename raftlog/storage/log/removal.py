@@ -21,7 +21,7 @@ from raftlog.storage.segments.stepwise_reads import run_cold
 REREAD_AT_ONCE_BYTES_MAX: Final = 256 * 1024  # The producers of a log of this size are read in one turn of the event loop.
 
 
-class LogCuts(LogChecks):
+class LogRemovals(LogChecks):
     """The methods of a log that remove records."""
 
     _prepared: tuple[Offset, int, ProducerStates] | None = None  # An offset, `segments.changes`, and the producers as of that offset.
@@ -153,7 +153,7 @@ class LogCuts(LogChecks):
         if offset < self.segments.bases[0]:
             self.truncate_fully_and_start_at(min(offset, self.earliest_offset))  # A tiered log must not forget its remote records.
             return
-        if offset < self.lent_offset:
+        if offset < self.zero_copy_end_offset:
             raise FilesHeld(f"the log can't be cut now: records in {self.directory} may be on their way to a client")
         prepared, self._prepared = self._prepared_for(offset), None
         try:
@@ -179,7 +179,7 @@ class LogCuts(LogChecks):
 
     def _truncated(self, end_offset: Offset) -> None:
         self.log_end_offset = end_offset
-        self.lent_offset = min(self.lent_offset, end_offset)
+        self.zero_copy_end_offset = min(self.zero_copy_end_offset, end_offset)
         self.log_start_offset = min(self.log_start_offset, end_offset)
         self.earliest_offset = min(self.earliest_offset, end_offset)
         self.epochs.truncate_from_end(end_offset)

@@ -17,11 +17,11 @@ from raftlog.environment import Buffer
 from raftlog.errors import StorageError
 from raftlog.ids import LeaderEpoch, Offset, ProducerId
 from raftlog.slices import in_slices
-from raftlog.storage.log.removal import LogCuts
+from raftlog.storage.log.removal import LogRemovals
 from raftlog.storage.side_files import checkpoints
 
 
-class TieredLog(LogCuts):
+class TieredLog(LogRemovals):
     """Each method returns False or None if the log was changed or closed while it waited, and raises KafkaStorageError.
 
     So do those that need the producers while the log `lacks_archived_producers`.

@@ -37,7 +37,7 @@ class RangeChanged(RaftlogError):
     """The log no longer has the range as it was. Begin again."""
 
 
-class Extract(NamedTuple):
+class UploadRange(NamedTuple):
     """A range of a log, with all that its objects need besides the batches."""
 
     segment: RemoteSegment
@@ -46,7 +46,7 @@ class Extract(NamedTuple):
     record_count: int
 
 
-async def extract(
+async def upload_range(
     log: Log,
     producers: ProducerStates,
     *,
@@ -57,7 +57,7 @@ async def extract(
     is_valid: Callable[[], bool],
     size_bytes_max: int = sys.maxsize,
     pause: Pause = others_run,
-) -> Extract | None:
+) -> UploadRange | None:
     """Describe the batches of a range of committed records. Return None if it has none.
 
     `producers` are as of `start_offset`, and are changed. `is_valid` must return False once the range may have been truncated. The segment
@@ -91,10 +91,10 @@ async def extract(
     largest_ms = NO_TIMESTAMP if scan.has_understated_times else scan.max_timestamp_ms
     segment = RemoteSegment(segment_id, scan.start_offset, scan.end_offset, scan.size_bytes, largest_ms, now_ms, epochs)
     indexes = Indexes(scan.offsets, scan.times, snapshot, format_checkpoint(history or epochs).encode(), scan.aborted)
-    return Extract(segment, indexes, tuple(checksums.blocks), scan.record_count)
+    return UploadRange(segment, indexes, tuple(checksums.blocks), scan.record_count)
 
 
-async def content_of(log: Log, found: Extract, *, is_valid: Callable[[], bool], pause: Pause = others_run) -> AsyncIterator[Buffer]:
+async def content_of(log: Log, found: UploadRange, *, is_valid: Callable[[], bool], pause: Pause = others_run) -> AsyncIterator[Buffer]:
     """Yield the batches of an extract in parts of about a block. Raises RangeChanged, KafkaStorageError.
 
     The parts are known to be right only when the last one comes, so the caller must not publish any before.
@@ -111,7 +111,7 @@ async def content_of(log: Log, found: Extract, *, is_valid: Callable[[], bool], 
     yield b"".join(parts)
 
 
-class Joined:
+class MergedSegment:
     """The batches of adjacent remote segments, with the indexes of one segment that has them all."""
 
     def __init__(self, start_offset: Offset) -> None:
@@ -134,13 +134,13 @@ class Joined:
         self._aborted += indexes.aborted
         self._last = indexes
 
-    def described(self, segment: RemoteSegment) -> Extract:
+    def described(self, segment: RemoteSegment) -> UploadRange:
         scan, last = self._scan, self._last
         assert last is not None
         assert scan.size_bytes == segment.size_bytes
         scan.note_time()
         indexes = Indexes(scan.offsets, scan.times, last.producers, last.epochs, self._aborted)
-        return Extract(segment, indexes, tuple(self._checksums.blocks), scan.record_count)
+        return UploadRange(segment, indexes, tuple(self._checksums.blocks), scan.record_count)
 
 
 async def _chunks(

@@ -30,11 +30,11 @@ from raftlog.storage.segments.segment_checks import SEARCH_BYTES
 from raftlog.storage.segments.segment_files import IndexedRange
 from raftlog.storage.segments.stepwise_reads import Steps, run_cached, run_cold
 
-LENT_BYTES_MIN: Final = 128 * 1024  # To copy less is cheaper than the additional system calls.
+ZERO_COPY_BYTES_MIN: Final = 128 * 1024  # To copy less is cheaper than the additional system calls.
 COPY_BYTES: Final = 1024 * 1024  # In one turn of the event loop.
 
 
-def lend(log: Log, start_offset: Offset, *, size_bytes_max: int, end_offset: Offset, high_watermark: Offset) -> Records | None:
+def read_range(log: Log, start_offset: Offset, *, size_bytes_max: int, end_offset: Offset, high_watermark: Offset) -> Records | None:
     """Return what `Log.read` would, as a range of the file; None where the disk is needed. Raises as `Log.read`.
 
     The result is empty if the batches must be copied: they are few, not all committed, or the first one is larger than `size_bytes_max`.
@@ -53,10 +53,10 @@ def lend(log: Log, start_offset: Offset, *, size_bytes_max: int, end_offset: Off
         if found is None:
             return None
         position, size_bytes, head = found
-        if size_bytes < LENT_BYTES_MIN:
+        if size_bytes < ZERO_COPY_BYTES_MIN:
             return b""
-        log.lent_offset = max(log.lent_offset, high_watermark)
-        return segment.file.lend(position, size_bytes, head)
+        log.zero_copy_end_offset = max(log.zero_copy_end_offset, high_watermark)
+        return segment.file.zero_copy_range(position, size_bytes, head)
     except CorruptMessage:
         return b""
     except StorageError as error:
@@ -66,23 +66,23 @@ def lend(log: Log, start_offset: Offset, *, size_bytes_max: int, end_offset: Off
 def look_ahead(log: Log, offset: Offset, high_watermark: Offset) -> None:
     """Find the range after the one that was just lent at `offset`, while the consumer receives that. This never waits for the disk.
 
-    The next `lend` uses what the segment and its file remember of this, if that is still true. It also finds any error again.
+    The next `read_range` uses what the segment and its file remember of this, if that is still true. It also finds any error again.
     """
     segment = log.segments.holding(offset)
     last = segment.last_range
-    if last is not None and last.offset == offset and segment.is_index_loaded and log.may_lend:
+    if last is not None and last.offset == offset and segment.is_index_loaded and log.allows_zero_copy:
         with contextlib.suppress(StorageError, CorruptMessage):
             if found := _indexed_range(segment, last.next_offset, last.size_bytes_max, high_watermark):
-                segment.file.lend(*found)
+                segment.file.zero_copy_range(*found)
 
 
 def _large_segment(log: Log, start_offset: Offset, size_bytes_max: int, end_offset: Offset) -> Segment | None:
     """Return the segment of `start_offset`, unless it surely has too little to lend. This is asked in every read. Raises StorageError."""
-    if size_bytes_max < LENT_BYTES_MIN or not log.log_start_offset <= start_offset < end_offset or not log.may_lend:
+    if size_bytes_max < ZERO_COPY_BYTES_MIN or not log.log_start_offset <= start_offset < end_offset or not log.allows_zero_copy:
         return None
     segment = log.segments.holding(start_offset)
     position = segment.index.position_for(start_offset) if segment.is_index_loaded else 0
-    return segment if segment.size_bytes - position >= LENT_BYTES_MIN and segment.file.can_lend() else None
+    return segment if segment.size_bytes - position >= ZERO_COPY_BYTES_MIN and segment.file.supports_zero_copy() else None
 
 
 def _indexed_range(segment: Segment, offset: Offset, size_bytes_max: int, end_offset: Offset) -> tuple[int, int, Buffer] | None:
@@ -122,13 +122,13 @@ def _committed_range(
     """Return the position, the size and the head of the batches to send. The size is 0 if they are few, or if one is not committed."""
     start = yield from segment.find(offset)
     end = yield from segment.find_before(end_offset, start + size_bytes_max)
-    if end - start < LENT_BYTES_MIN or (high_watermark < end_offset and end > (yield from segment.find_before(high_watermark, end))):
+    if end - start < ZERO_COPY_BYTES_MIN or (high_watermark < end_offset and end > (yield from segment.find_before(high_watermark, end))):
         return start, 0, b""
     return start, end - start, (yield start, HEAD_BYTES)
 
 
 async def load(log: Log, start_offset: Offset, *, size_bytes_max: int, ahead_bytes: int, end_offset: Offset) -> None:
-    """Bring what `lend` needs into the page cache, and at least `ahead_bytes`, off the event loop. Errors are left to the next read."""
+    """Bring what `read_range` needs into the page cache, and at least `ahead_bytes`, off the event loop. Errors are left to the next read."""
     with contextlib.suppress(StorageError, CorruptMessage):
         segment = _large_segment(log, start_offset, size_bytes_max, end_offset)
         if segment is not None:
@@ -142,12 +142,12 @@ async def load(log: Log, start_offset: Offset, *, size_bytes_max: int, ahead_byt
 @contextlib.contextmanager
 def suspended(log: Log) -> Iterator[None]:
     """Lend nothing of a log meanwhile. Only one task at a time may do this."""
-    assert log.may_lend
-    log.may_lend = False
+    assert log.allows_zero_copy
+    log.allows_zero_copy = False
     try:
         yield
     finally:
-        log.may_lend = True
+        log.allows_zero_copy = True
 
 
 async def take_back(files: Files, log: Log, offset: Offset) -> None:
@@ -182,7 +182,7 @@ async def take_back(files: Files, log: Log, offset: Offset) -> None:
             await files.sync_directory_later(log.directory)
     finally:
         require_unchanged()  # It also explains an error: the files of a deleted log are gone.
-    log.lent_offset = min(log.lent_offset, offset)
+    log.zero_copy_end_offset = min(log.zero_copy_end_offset, offset)
 
 
 async def _replace(files: Files, segment: Segment, require_unchanged: Callable[[], None]) -> None:

@@ -20,7 +20,7 @@ from raftlog.testing.faults import rebalances
 from raftlog.testing.faults.interception import ClientRequests
 from raftlog.testing.faults.links import Links, Silence
 from raftlog.testing.faults.requests import Act, Selection, delay, disconnect, find_error, lose_response, new_fault, refuse
-from raftlog.testing.host.crashable_node import DiskFault, MortalEnvironment
+from raftlog.testing.host.crashable_node import CrashableEnvironment, DiskFault
 from raftlog.testing.host.running import RunningCluster
 
 _REPLACE: Final = ("replace", "replace_later")
@@ -59,13 +59,13 @@ class Faults:
         self.requests = ClientRequests(cluster.newest_image, is_clock_moved=lambda: clock.ahead_ms != 0)
         self._links = Links(cluster.node_at, on_accepted=self.requests.watch)
         self._disks: dict[NodeId, DiskFault | None] = {}
-        self._lives: dict[NodeId, MortalEnvironment] = {}
+        self._lives: dict[NodeId, CrashableEnvironment] = {}
         self._unreachable: list[frozenset[NodeId]] = []
         self._background = BackgroundTasks()
 
-    def environment_of(self, node_id: NodeId, environment: Environment) -> MortalEnvironment:
+    def environment_of(self, node_id: NodeId, environment: Environment) -> CrashableEnvironment:
         """Return the environment for a node that starts now."""
-        life = self._lives[node_id] = MortalEnvironment(replace(environment, network=self._links.network_of(node_id, environment.network)))
+        life = self._lives[node_id] = CrashableEnvironment(replace(environment, network=self._links.network_of(node_id, environment.network)))
         life.set_disk_fault(self._disks.get(node_id))
         return life
 

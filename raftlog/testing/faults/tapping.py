@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TypeAlias
 
-from raftlog.network.connection import Dispatcher, Express, RequestContext, Response, ServerConnection, Slot
+from raftlog.network.connection import Dispatcher, FastPath, RequestContext, Response, ServerConnection, Slot
 from raftlog.protocol.apis import ApiKey
 from raftlog.protocol.frames import FRAME_LENGTH
 from raftlog.protocol.messages import parse_request_header
@@ -18,14 +18,14 @@ def tap(
     connection: ServerConnection, dispatcher: Dispatcher, *, on_taken: OnTaken, may_take: Callable[[RequestContext], bool] = lambda _: True
 ) -> None:
     """Give a new connection another dispatcher. Requests that the fast path takes do not reach it, and are shown to `on_taken`."""
-    connection.intercept(dispatcher, lambda express: _Tap(connection, express, on_taken, may_take))
+    connection.intercept(dispatcher, lambda fast_path: _Tap(connection, fast_path, on_taken, may_take))
 
 
 class _Tap:
-    """An `Express` in front of the node's own."""
+    """An `FastPath` in front of the node's own."""
 
-    def __init__(self, connection: ServerConnection, express: Express, on_taken: OnTaken, may_take: Callable[[RequestContext], bool]) -> None:
-        self._express = express
+    def __init__(self, connection: ServerConnection, fast_path: FastPath, on_taken: OnTaken, may_take: Callable[[RequestContext], bool]) -> None:
+        self._fast_path = fast_path
         self._on_taken = on_taken
         self._may_take = may_take
         self._watched: dict[Slot, Callable[[Response], object]] = {}
@@ -36,13 +36,13 @@ class _Tap:
         if api_key != ApiKey.PRODUCE:
             return None
         context = RequestContext(connection, api_key, version, correlation_id, client_id, connection.listener_name, connection.principal)
-        slot = self._express.take(connection, frame) if self._may_take(context) else None
+        slot = self._fast_path.take(connection, frame) if self._may_take(context) else None
         if slot is not None and (on_response := self._on_taken(context, frame[body_offset:])) is not None:
             self._watched[slot] = on_response
         return slot
 
     def finish(self) -> None:
-        self._express.finish()
+        self._fast_path.finish()
 
     def _answered(self, slot: Slot, response: Response | bytes) -> None:
         if slot in self._watched:

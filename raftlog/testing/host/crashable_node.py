@@ -16,12 +16,12 @@ from raftlog.environment import Environment, File, Files, FileSystem, ListeningS
 from raftlog.errors import StorageError
 
 
-class MortalEnvironment:
+class CrashableEnvironment:
     """Wraps an environment for one node, until that node is killed. Pass `.environment` to the node."""
 
     def __init__(self, environment: Environment) -> None:
-        self._files = MortalFiles(environment.files)
-        self._network = MortalNetwork(environment.network)
+        self._files = CrashableFiles(environment.files)
+        self._network = CrashableNetwork(environment.network)
         self.environment = dataclasses.replace(environment, files=cast(Files, self._files), network=self._network)
 
     def set_disk_fault(self, fault: DiskFault | None) -> None:
@@ -71,12 +71,12 @@ class _Faulty:
         return fail_later if name.endswith("_later") else fail
 
 
-class MortalFiles(_Faulty):
+class CrashableFiles(_Faulty):
     """`environment.Files`. After `die` every call raises StorageError."""
 
     def __init__(self, files: Files) -> None:
         super().__init__(files)
-        self.open_files: dict[_MortalFile, None] = {}
+        self.open_files: dict[_CrashableFile, None] = {}
         self._locks: list[Callable[[], None]] = []
 
     def die(self) -> None:
@@ -95,12 +95,12 @@ class MortalFiles(_Faulty):
                 file.fault = fault
 
     def open(self, path: str, *, create: bool = False) -> File:
-        file = _MortalFile(self, self._operation("open")(path, create=create), path)
+        file = _CrashableFile(self, self._operation("open")(path, create=create), path)
         self.open_files[file] = None
         return cast(File, file)
 
     def file_system(self, directory: str) -> FileSystem:
-        file_system = _MortalFile(self, self._operation("file_system")(directory), directory)
+        file_system = _CrashableFile(self, self._operation("file_system")(directory), directory)
         self.open_files[file_system] = None
         return cast(FileSystem, file_system)
 
@@ -116,10 +116,10 @@ class MortalFiles(_Faulty):
         return release_once
 
 
-class _MortalFile(_Faulty):
+class _CrashableFile(_Faulty):
     """`environment.File` or `environment.FileSystem`."""
 
-    def __init__(self, owner: MortalFiles, file: File | FileSystem, path: str) -> None:
+    def __init__(self, owner: CrashableFiles, file: File | FileSystem, path: str) -> None:
         super().__init__(file, path, owner.fault)
         self._owner = owner
 
@@ -130,7 +130,7 @@ class _MortalFile(_Faulty):
             self._target.close()
 
 
-class MortalNetwork:
+class CrashableNetwork:
     """`environment.Network`. After `die` every call raises OSError."""
 
     def __init__(self, network: Network) -> None:

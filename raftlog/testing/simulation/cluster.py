@@ -13,7 +13,7 @@ from raftlog.config.node import RACK_AWARE_SELECTOR, Settings
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.environment import Environment
 from raftlog.server.node import Node
-from raftlog.testing.host.crashable_node import MortalEnvironment
+from raftlog.testing.host.crashable_node import CrashableEnvironment
 from raftlog.testing.simulation.memory_files import MemoryFiles
 from raftlog.testing.simulation.memory_store import MemoryStore, StoreClient
 from raftlog.testing.simulation.simulated_network import SimulatedNetwork
@@ -82,7 +82,7 @@ class SimulatedCluster:
         self.newest = MetadataImage()  # The newest committed image that any node has shown.
         self.events: list[tuple[float, str]] = []
         self._ports = ports or {node_id: (self.network.reserve_port(), self.network.reserve_port()) for node_id in self.node_ids}
-        self._lives: dict[int, MortalEnvironment] = {}
+        self._lives: dict[int, CrashableEnvironment] = {}
         self._store_clients: dict[int, StoreClient] = {}
         self._life_count = dict.fromkeys(self.node_ids, 0)
         self._starting: dict[int, asyncio.Task[None]] = {}
@@ -125,7 +125,7 @@ class SimulatedCluster:
 
     async def _start(self, node_id: int) -> None:
         store = self._store_clients[node_id] = self.store.client()
-        life = MortalEnvironment(
+        life = CrashableEnvironment(
             Environment(
                 clock=self.clocks[node_id],
                 random=random.Random(f"{self.seed} {self._owner(node_id)}"),

@@ -50,9 +50,9 @@ def controlled(loop: ProgramLoop, seed: int) -> Iterator[None]:
             stack.enter_context(mock.patch.object(owner, name, choose))
 
         _control_clocks(loop, stack, replace)
-        chance = random.Random(f"{seed} urandom")
-        replace(os, "urandom", chance.randbytes)
-        replace(random, "_urandom", chance.randbytes)  # For `secrets` and SystemRandom.
+        rng = random.Random(f"{seed} urandom")
+        replace(os, "urandom", rng.randbytes)
+        replace(random, "_urandom", rng.randbytes)  # For `secrets` and SystemRandom.
         _forbid(loop, replace)
         _adapt_aiokafka(replace)
         _adapt_anyio(loop, replace)

@@ -28,12 +28,12 @@ OperationHook = Callable[[str, str], None]
 class _Inode:
     """The content of a file: the current one, the synced one, and the writes between them."""
 
-    __slots__ = ("content", "durable", "lent_bytes", "modified_ms", "reserved_bytes", "unreadable", "writes")
+    __slots__ = ("content", "durable", "zero_copy_bytes", "modified_ms", "reserved_bytes", "unreadable", "writes")
 
     def __init__(self) -> None:
         self.content = bytearray()
         self.durable = bytearray()
-        self.lent_bytes = 0  # Where the last range ends that was lent.
+        self.zero_copy_bytes = 0  # Where the last range ends that was lent.
         self.modified_ms = 0
         self.reserved_bytes = 0  # May be more than the content.
         self.unreadable = range(0)  # A bad block. As on a disk, it works again when it is written or freed.
@@ -55,11 +55,11 @@ class _Inode:
                 _write(self.durable, offset, data)
         self.writes.clear()
 
-    def crash(self, chance: random.Random) -> None:
+    def crash(self, rng: random.Random) -> None:
         """Keep all, a part or nothing of each unsynced write."""
         content = bytearray(self.durable)
         for offset, data in self.writes:
-            fate = chance.random()
+            fate = rng.random()
             if fate < 0.4:
                 continue
             if data is None:
@@ -69,10 +69,10 @@ class _Inode:
             else:
                 for start in range(0, len(data), SECTOR_BYTES):
                     sector = data[start : start + SECTOR_BYTES]
-                    if chance.random() < 0.5:
-                        _write(content, offset + start, sector[: chance.randint(1, len(sector))])
+                    if rng.random() < 0.5:
+                        _write(content, offset + start, sector[: rng.randint(1, len(sector))])
         self.content = content
-        self.lent_bytes = 0
+        self.zero_copy_bytes = 0
         self.durable = bytearray(content)
         self.writes.clear()
 
@@ -114,8 +114,10 @@ class MemoryFile:
         inode = self._enter("write")
         inode.modified_ms = self._files.wall_ms()
         data = b"".join(buffers)  # A disk does not see where one buffer ends: a batch's header shares its sector with what follows.
-        if offset < inode.lent_bytes:
-            assert data.startswith(inode.content[offset : min(offset + len(data), inode.lent_bytes)]), f"bytes in flight are changed in {self._path}"
+        if offset < inode.zero_copy_bytes:
+            assert data.startswith(inode.content[offset : min(offset + len(data), inode.zero_copy_bytes)]), (
+                f"bytes in flight are changed in {self._path}"
+            )
         if inode.unreadable and inode.is_unreadable(offset, len(data)):
             inode.unreadable = range(0)
         _write(inode.content, offset, data)
@@ -133,23 +135,23 @@ class MemoryFile:
     async def read_at_uncached(self, offset: int, size_bytes: int) -> bytes:
         return await self.read_at_cold(offset, size_bytes)
 
-    def can_lend(self) -> bool:
+    def supports_zero_copy(self) -> bool:
         return True
 
-    def lend(self, offset: int, size_bytes: int, head: Buffer) -> bytes | None:
+    def zero_copy_range(self, offset: int, size_bytes: int, head: Buffer) -> bytes | None:
         data = self.read_at_cached(offset, size_bytes)
         if data is not None:
-            self._inode.lent_bytes = max(self._inode.lent_bytes, offset + size_bytes)
+            self._inode.zero_copy_bytes = max(self._inode.zero_copy_bytes, offset + size_bytes)
         return data
 
     async def load(self, offset: int, size_bytes: int) -> None: ...
 
     async def is_in_flight(self, offset: int) -> bool:
-        return offset < self._inode.lent_bytes
+        return offset < self._inode.zero_copy_bytes
 
     def truncate(self, size_bytes: int) -> None:
         inode = self._enter("truncate")
-        assert size_bytes >= inode.lent_bytes, f"bytes in flight are cut off {self._path}"
+        assert size_bytes >= inode.zero_copy_bytes, f"bytes in flight are cut off {self._path}"
         _resize(inode.content, size_bytes)
         inode.reserved_bytes = 0
         if size_bytes <= inode.unreadable.start:
@@ -225,7 +227,7 @@ class MemoryFiles:
     def waits(self) -> Sequence[DiskWait]:
         return self._waits.current()
 
-    def crash(self, chance: random.Random, *, lost: Callable[[str], bool] = lambda _path: True) -> None:
+    def crash(self, rng: random.Random, *, lost: Callable[[str], bool] = lambda _path: True) -> None:
         """Lose power: close all files and keep only a random part of what was not synced.
 
         `lost` tells which paths are on the disk that loses data.
@@ -233,13 +235,13 @@ class MemoryFiles:
         self.life += 1
         self._locked.clear()
         names = dict(self._durable_names)
-        kept = chance.randint(0, len(self._name_changes))
+        kept = rng.randint(0, len(self._name_changes))
         for number, (path, inode) in enumerate(self._name_changes):
             if number < kept or not lost(path):
                 _rename(names, path, inode)
         self._name_changes.clear()
         for inode in dict.fromkeys(inode for path, inode in names.items() if lost(path)):
-            inode.crash(chance)
+            inode.crash(rng)
         self._names = names
         self._durable_names = dict(names)
 

@@ -52,9 +52,9 @@ class MemoryStore:
     def client(self) -> StoreClient:
         return StoreClient(self)
 
-    def set_fault(self, fault: StoreFault | None, *, chance: float = 1.0, only: Callable[[str, str], bool] = lambda _method, _key: True) -> None:
-        """Begin a fault, or end it with None. It hits each request with a `chance`, if `only` accepts its method and key."""
-        self._fault = None if fault is None else (fault, chance, only)
+    def set_fault(self, fault: StoreFault | None, *, probability: float = 1.0, only: Callable[[str, str], bool] = lambda _method, _key: True) -> None:
+        """Begin a fault, or end it with None. It hits each request with a `probability`, if `only` accepts its method and key."""
+        self._fault = None if fault is None else (fault, probability, only)
         self._changed.set()
         self._changed = asyncio.Event()
 
@@ -71,8 +71,8 @@ class MemoryStore:
     def _draw(self, method: str, key: str) -> StoreFault | None:
         if self._fault is None:
             return None
-        fault, chance, only = self._fault
-        if not only(method, key) or self.random.random() >= chance:
+        fault, probability, only = self._fault
+        if not only(method, key) or self.random.random() >= probability:
             return None
         self.faults[fault] += 1
         return fault

@@ -14,7 +14,7 @@ from raftlog.testing.simulation.program_loop import ProgramLoop, Unsupported
 from raftlog.testing.simulation.virtual_time import OWNER
 
 RESTART_S: Final = 1.0  # After the program has ended by itself.
-CHANCES: Final = 3
+ATTEMPTS: Final = 3
 STOP_S_MAX: Final = 30.0  # A program that takes longer to stop is killed.
 
 
@@ -24,7 +24,7 @@ class _Crash:
 
     commit: bool
     crashed: asyncio.Future[None]
-    chances: int = CHANCES
+    attempts_left: int = ATTEMPTS
 
 
 class Process:
@@ -125,7 +125,7 @@ class Process:
         crash = self._crash
         if crash is None or crash.commit != commit:
             return
-        crash.chances -= 1
-        if is_busy or crash.chances == 0:
+        crash.attempts_left -= 1
+        if is_busy or crash.attempts_left == 0:
             self._crash = None
             crash.crashed.set_result(None)

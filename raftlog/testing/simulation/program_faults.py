@@ -38,9 +38,9 @@ KINDS: Final[tuple[Kind, ...]] = (
 
 def plan(seed: int, *, until_s: float) -> Plan:
     """Return the plan for a seed. A longer run has longer pauses between its faults, not more of them."""
-    chance = random.Random(f"{seed} program")
+    rng = random.Random(f"{seed} program")
     stretch = max(until_s / FAULTS_S_MAX, 1.0)
-    drawn = draw_faults(chance, KINDS, list(range(1, NODES + 1)), until_s=until_s / stretch)
+    drawn = draw_faults(rng, KINDS, list(range(1, NODES + 1)), until_s=until_s / stretch)
     faults = tuple(dataclasses.replace(fault, at_s=fault.at_s * stretch) for fault in drawn)
     return Plan(seed, until_s, faults)
 

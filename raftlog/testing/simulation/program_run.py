@@ -139,9 +139,9 @@ class _ProgramRun:
 
     async def _write_events(self, producer: Any) -> None:
         """Write the events at random moments. A shorter plan has fewer of them."""
-        chance = random.Random(f"{self._plan.seed} events")
+        rng = random.Random(f"{self._plan.seed} events")
         begin_s = self._loop.time()
-        moments = sorted(chance.uniform(0, self._scenario.seconds) for _ in self._scenario.events)
+        moments = sorted(rng.uniform(0, self._scenario.seconds) for _ in self._scenario.events)
         for at_s, event in zip(moments, self._scenario.events, strict=True):
             if at_s > self._plan.until_s:
                 return

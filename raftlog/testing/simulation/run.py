@@ -40,8 +40,8 @@ class Effects:
     A call takes some milliseconds. If the program crashes meanwhile, the effect may have happened or not.
     """
 
-    def __init__(self, chance: random.Random, on_effect: Callable[[Any, str], None], is_running: Callable[[str], bool]) -> None:
-        self._chance = chance
+    def __init__(self, rng: random.Random, on_effect: Callable[[Any, str], None], is_running: Callable[[str], bool]) -> None:
+        self._rng = rng
         self._on_effect = on_effect
         self._is_running = is_running
         self._all: list[Any] = []
@@ -75,7 +75,7 @@ class Effects:
         self._calls[program] += 1
 
         def work() -> None:
-            if not self._is_running(program) and self._chance.random() < 0.5:
+            if not self._is_running(program) and self._rng.random() < 0.5:
                 return  # It has crashed meanwhile, before its transaction was complete.
             is_new = not (is_unique and effect in self._all)
             if is_new:
@@ -97,7 +97,7 @@ class Effects:
         return self._calls[program] > 0
 
     def _way_s(self) -> float:
-        return self._chance.uniform(0, SLOW_S_MAX if self._chance.random() < SLOW_SHARE else FAST_S_MAX)
+        return self._rng.uniform(0, SLOW_S_MAX if self._rng.random() < SLOW_SHARE else FAST_S_MAX)
 
     def _happened(self, effect: Any, program: str) -> None:
         self._all.append(effect)

@@ -38,30 +38,30 @@ Draw = Callable[[random.Random, list[int]], tuple[tuple[int, ...], float]]
 Kind = tuple[str, int, Draw]  # Its name in `nemesis.py`, and how often it is drawn.
 
 
-def one(chance: random.Random, nodes: list[int]) -> tuple[tuple[int, ...], float]:
-    return (chance.choice(nodes),), chance.random()
+def one(rng: random.Random, nodes: list[int]) -> tuple[tuple[int, ...], float]:
+    return (rng.choice(nodes),), rng.random()
 
 
-def two(chance: random.Random, nodes: list[int]) -> tuple[tuple[int, ...], float]:
-    return tuple(chance.sample(nodes, 2)), chance.random()
+def two(rng: random.Random, nodes: list[int]) -> tuple[tuple[int, ...], float]:
+    return tuple(rng.sample(nodes, 2)), rng.random()
 
 
-def every(chance: random.Random, nodes: list[int]) -> tuple[tuple[int, ...], float]:
-    return tuple(chance.sample(nodes, len(nodes))), chance.random()
+def every(rng: random.Random, nodes: list[int]) -> tuple[tuple[int, ...], float]:
+    return tuple(rng.sample(nodes, len(nodes))), rng.random()
 
 
-def draw_faults(chance: random.Random, kinds: Sequence[Kind], nodes: list[int], *, until_s: float) -> tuple[Fault, ...]:
+def draw_faults(rng: random.Random, kinds: Sequence[Kind], nodes: list[int], *, until_s: float) -> tuple[Fault, ...]:
     """Return random faults in order of their start. In most runs they overlap."""
-    calm_s_max = 1.5 if chance.random() < STORM_SHARE else 3.0
+    calm_s_max = 1.5 if rng.random() < STORM_SHARE else 3.0
     overlapping = calm_s_max < 2
     faults: list[Fault] = []
     at_s = 0.0
     while True:
-        at_s += chance.uniform(0.1, calm_s_max)
+        at_s += rng.uniform(0.1, calm_s_max)
         if at_s >= until_s:
             return tuple(faults)
-        kind, _, draw = chance.choices(kinds, [weight for _, weight, _ in kinds])[0]
-        struck, measure = draw(chance, nodes)
-        for_s = chance.uniform(FAULT_S_MIN, PAUSE_S_MAX if kind.startswith("pause") else FAULT_S_MAX)
+        kind, _, draw = rng.choices(kinds, [weight for _, weight, _ in kinds])[0]
+        struck, measure = draw(rng, nodes)
+        for_s = rng.uniform(FAULT_S_MIN, PAUSE_S_MAX if kind.startswith("pause") else FAULT_S_MAX)
         faults.append(Fault(round(at_s, 3), kind, round(for_s, 3), struck, round(measure, 6)))
-        at_s += for_s * (chance.random() * 0.5 if overlapping else 1.0)
+        at_s += for_s * (rng.random() * 0.5 if overlapping else 1.0)

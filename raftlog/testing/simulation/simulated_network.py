@@ -51,9 +51,9 @@ def _side_of(name: NodeName) -> NodeName:
 class SimulatedNetwork:
     """All nodes and connections. `view(node)` returns the network of one node or client."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, chance: random.Random) -> None:
+    def __init__(self, loop: asyncio.AbstractEventLoop, rng: random.Random) -> None:
         self.loop = loop
-        self.chance = chance
+        self.rng = rng
         self.quality = LinkQuality()
         self.quality_of: dict[tuple[NodeName, NodeName], LinkQuality] = {}  # For single directions. `quality` is for all others.
         self._listeners: dict[int, tuple[NodeName, Callable[[], asyncio.BaseProtocol], contextvars.Context]] = {}
@@ -155,8 +155,8 @@ class SimulatedNetwork:
 
     def delay_s(self, source: NodeName, target: NodeName) -> float:
         quality = self.quality_of.get((source, target), self.quality)
-        delay_ms = quality.delay_ms_min + (quality.delay_ms_max - quality.delay_ms_min) * self.chance.random()
-        while quality.loss and self.chance.random() < quality.loss:
+        delay_ms = quality.delay_ms_min + (quality.delay_ms_max - quality.delay_ms_min) * self.rng.random()
+        while quality.loss and self.rng.random() < quality.loss:
             delay_ms += RETRANSMISSION_MS
         return delay_ms / 1000
 

@@ -39,7 +39,7 @@ async def restore(nodes: Sequence[Node], copy: ClusterCopy) -> None:
     image = max((node.image for node in nodes), key=lambda image: image.offset)
     replicas, has_archive = min(REPLICAS_MAX, len(nodes)), bool(nodes[0].settings.archive_url)
     request = Fields(topics=[_asked(name, copy, replicas=replicas, has_archive=has_archive) for name in copy.topics], validate_only=False)
-    decision = at_once(decide_create_topics(image, request, settings=nodes[0].settings, chance=random.Random()))
+    decision = at_once(decide_create_topics(image, request, settings=nodes[0].settings, rng=random.Random()))
     for result in decision.reply["topics"]:
         if result["error_code"]:
             raise error_for(result["error_code"], result["error_message"])

@@ -48,7 +48,7 @@ from raftlog.environment import SystemClock
 from raftlog.ids import TopicPartition
 from raftlog.protocol.batches import Compression, Record, encode_batch, parse_header
 from raftlog.protocol.control_records import encode_end_marker
-from raftlog.storage.compaction.compaction_round import LogCleaning, assess
+from raftlog.storage.compaction.compaction_round import CompactionRound, assess
 from raftlog.storage.disk.files import OsFiles
 from raftlog.storage.disk.handles import OpenFiles, PartitionDirectory
 from raftlog.storage.log.appending import AppendOrigin
@@ -154,7 +154,7 @@ def test_kafka_dump_log_reads_compacted_segments(tmp_path: Path) -> None:
 
     async def clean() -> None:
         dirt = await assess(log, cleaned_offset=0, stable_offset=log.log_end_offset, now_ms=T0)
-        await LogCleaning(log, dirt, files=OsFiles(), clock=SystemClock(), throttle=NoPace(), map_bytes_max=1 << 20).run()
+        await CompactionRound(log, dirt, files=OsFiles(), clock=SystemClock(), throttle=NoPace(), map_bytes_max=1 << 20).run()
         await log.close()
 
     asyncio.run(clean())

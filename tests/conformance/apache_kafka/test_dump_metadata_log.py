@@ -65,7 +65,7 @@ def write_metadata(directory: Path) -> None:
             send=lambda peer, message: None,
             now_s=lambda: clock.monotonic_ms() / 1000,
             wall_ms=clock.wall_ms,
-            chance=random.Random(1),
+            rng=random.Random(1),
             timing=Timing.of(1000),
             sizes=Sizes(snapshot_bytes=1500 if epoch == 1 else 10**6, segment_bytes=1000),
         )

@@ -33,8 +33,8 @@ QUICK = {  # An instance that was killed is replaced after a few seconds.
 
 @IN_JAVA
 def test_words_are_counted_once(tmp_path: Path) -> None:
-    chance = random.Random(1)
-    words = [chance.choice(["alpha", "beta", "gamma", "delta", "epsilon", "zeta", "eta", "theta", "iota", "kappa"]) for _ in range(WORDS)]
+    rng = random.Random(1)
+    words = [rng.choice(["alpha", "beta", "gamma", "delta", "epsilon", "zeta", "eta", "theta", "iota", "kappa"]) for _ in range(WORDS)]
     half = WORDS // 2
     with running_cluster(3, settings=SETTINGS | QUICK) as cluster:
         for created in reference(cluster).admin.create_topics([NewTopic("words", 4, 3), NewTopic(GROUP, 2, 3)]).values():

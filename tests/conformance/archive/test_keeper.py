@@ -17,7 +17,7 @@ from confluent_kafka import Producer
 
 from raftlog import Admin
 from raftlog.broker.archive.claim import Refused
-from raftlog.broker.archive.manager import Tiering
+from raftlog.broker.archive.manager import ArchiveManager
 from raftlog.broker.archive.progress import REPORTING
 from raftlog.broker.archive.renewals import CLAIMING
 from raftlog.storage.archive.archived_cluster import read_deleted, read_owner, read_state, take_over
@@ -59,12 +59,12 @@ def deleted(place: Path) -> dict[str, Any]:
     return {note.topic.name: note for note in read(place, read_deleted, notice=pytest.fail)}
 
 
-def tiering(cluster: Cluster) -> Tiering:
-    return cluster.node(1).broker.tiering
+def archive_manager(cluster: Cluster) -> ArchiveManager:
+    return cluster.node(1).broker.archive_manager
 
 
 def refusal(cluster: Cluster, words: str) -> str:
-    return eventually(lambda: words in (found := tiering(cluster).archive.problems.get(CLAIMING, "")) and found, words)
+    return eventually(lambda: words in (found := archive_manager(cluster).archive.problems.get(CLAIMING, "")) and found, words)
 
 
 def produce(cluster: Cluster, topic: str = "orders", count: int = 60) -> None:
@@ -76,7 +76,11 @@ def produce(cluster: Cluster, topic: str = "orders", count: int = 60) -> None:
 
 
 def archived(cluster: Cluster, end_offset: int, topic: str = "orders") -> None:
-    eventually(lambda: cluster.run(lambda: any(tier.name.topic == topic and tier.copied_end == end_offset for tier in tiering(cluster).tiers)))
+    eventually(
+        lambda: cluster.run(
+            lambda: any(tier.name.topic == topic and tier.copied_end == end_offset for tier in archive_manager(cluster).tiered_states)
+        )
+    )
 
 
 def set_for_all(cluster: Cluster, name: str, value: str) -> None:
@@ -108,7 +112,7 @@ def test_a_place_with_other_files_is_refused_and_a_read_only_cluster_writes_noth
     with cluster_for(place, settings={"archive.read.only": True}) as cluster:
         cluster.create_topic("orders", config=TIERED)
         produce(cluster)
-        eventually(lambda: tiering(cluster).tiers)
+        eventually(lambda: archive_manager(cluster).tiered_states)
     assert list(place.iterdir()) == []
     (place / "holiday.jpg").touch()
     with cluster_for(place) as cluster:
@@ -139,10 +143,10 @@ def test_after_a_takeover_the_old_cluster_serves_but_leaves_the_archive_alone(pl
         assert len(cluster.records("orders", count=120)) == 120
         admin.alter_configs("topic", "orders", configs={"retention.ms": "1"})
         eventually(lambda: admin.describe_offsets("orders")["orders", 0].start_offset >= 60)
-        eventually(lambda: REPORTING in tiering(cluster).archive.problems)  # No deletion begins before a report has the new start.
-        (tier,) = tiering(cluster).tiers
+        eventually(lambda: REPORTING in archive_manager(cluster).archive.problems)  # No deletion begins before a report has the new start.
+        (tier,) = archive_manager(cluster).tiered_states
         with pytest.raises(Refused):
-            cluster.call(tiering(cluster).removals.remove_needless(tier))
+            cluster.call(archive_manager(cluster).removals.remove_needless(tier))
         assert files(place, "orders-*/*/*") == before
 
 
@@ -184,7 +188,7 @@ def test_an_empty_mount_point_is_an_outage_until_the_operator_begins_a_new_archi
         archived(cluster, 60)
         unmount()
         produce(cluster)
-        eventually(lambda: "uploading to the archive" in tiering(cluster).archive.problems)
+        eventually(lambda: "uploading to the archive" in archive_manager(cluster).archive.problems)
         place.rmdir()  # It is still empty.
         drive.rename(place)
         archived(cluster, 120)
@@ -224,7 +228,9 @@ def test_a_deleted_topic_stays_for_its_time(place: Path) -> None:
         eventually(lambda: not files(place, "raftlog/deleted/*"))
         assert (files(place, "orders-*/*/*"), files(place, "kept-*/*/*")) == (set(), kept)
         eventually(lambda: not files(place, "raftlog/copies/prices-*/*/*"))
-        assert not any(remote.finished for name, remote in tiering(cluster).archive.topic.catalog.partitions.items() if name.topic == "orders")
+        assert not any(
+            remote.finished for name, remote in archive_manager(cluster).archive.topic.catalog.partitions.items() if name.topic == "orders"
+        )
 
 
 def test_the_segments_of_a_deleted_topic_without_a_note_do_not_stay_for_ever(place: Path) -> None:

@@ -474,11 +474,11 @@ def test_a_running_cluster_loses_its_archive_only_on_request(tmp_path: Path) -> 
 
         with pytest.raises(ClientError, match=r"is using this archive.*--yes$"):
             restore_cluster(options, on_progress=renew)
-        cluster.call(cluster.node(1).broker.tiering.archive.claim.confirm())
+        cluster.call(cluster.node(1).broker.archive_manager.archive.claim.confirm())
         out, err = run_here("restore", str(archive), "--dir", str(tmp_path / "new"), "--base-port", str(base_port()), "--yes")
         assert "has taken over" in out and "may still be running" in err
         with pytest.raises(StoreError, match="taken over by a restore"):
-            cluster.call(cluster.node(1).broker.tiering.archive.claim.confirm())
+            cluster.call(cluster.node(1).broker.archive_manager.archive.claim.confirm())
 
 
 def test_a_cluster_that_was_just_lost_is_waited_for(archive: Path, tmp_path: Path) -> None:

@@ -49,7 +49,7 @@ def values_in(cluster: Cluster, topic: str) -> list[bytes]:
     return [record.value for record in cluster.records(topic)]
 
 
-def lose(cluster: Cluster, archive: Path, numbers: Iterator[int], chance: random.Random) -> Path:
+def lose(cluster: Cluster, archive: Path, numbers: Iterator[int], rng: random.Random) -> Path:
     """Feed the program until the archive has moments of its work, and a little longer. Return the archive as it is at the loss."""
     producer = Producer({"bootstrap.servers": cluster.bootstrap_servers, "log_level": 0})
 
@@ -66,7 +66,7 @@ def lose(cluster: Cluster, archive: Path, numbers: Iterator[int], chance: random
         eventually(lambda: feed() or output_count() > before, "the program")
     moments = set(archive.glob("raftlog/moments/*"))
     eventually(lambda: feed() or len(set(archive.glob("raftlog/moments/*")) - moments) > 1, "two moments")
-    for _ in range(chance.randrange(INTERVAL_S * 50)):
+    for _ in range(rng.randrange(INTERVAL_S * 50)):
         feed()
         time.sleep(0.02)
     return archive.rename(archive.with_name(f"archive-{next(numbers)}"))
@@ -76,7 +76,7 @@ def lose(cluster: Cluster, archive: Path, numbers: Iterator[int], chance: random
 @pytest.mark.parametrize("guarantee", ["at_least_once", "exactly_once_v2"])
 @pytest.mark.parametrize("seed", seeds(1, short=0, long=0))
 def test_no_input_is_lost(tmp_path: Path, guarantee: str, seed: int) -> None:
-    chance, numbers, classes = random.Random(seed), count(), tmp_path / "classes"
+    rng, numbers, classes = random.Random(seed), count(), tmp_path / "classes"
     subprocess.run(["javac", "-cp", CLASSPATH, "-d", classes, PROGRAM], check=True)
     (archive := tmp_path / "archive").mkdir()
     running = Cluster(1, {"archive.url": str(archive), **SETTINGS})
@@ -85,8 +85,8 @@ def test_no_input_is_lost(tmp_path: Path, guarantee: str, seed: int) -> None:
             for topic in ("in", "out") if loss == 0 else ():
                 cluster.create_topic(topic, partitions=2)
             with relaying(cluster, classes, guarantee):
-                archive = lose(cluster, archive, numbers, chance)
-        directory, at = tmp_path / f"restored-{loss}", chance.choice((None, "latest"))
+                archive = lose(cluster, archive, numbers, rng)
+        directory, at = tmp_path / f"restored-{loss}", rng.choice((None, "latest"))
         options = RestoreOptions(archive=str(archive), directory=directory, nodes=1, base_port=free_ports(3)[0], at=at, yes=True)
         assert restore_cluster(options).findings.moment_ms
         running = in_kit(directory)

@@ -58,14 +58,14 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
 
 def slow_down_reads(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     """Let the first fetch of each segment return without records."""
-    tiering = cluster.node(1).broker.tiering
-    get = tiering.archive.store.get
+    archive_manager = cluster.node(1).broker.archive_manager
+    get = archive_manager.archive.store.get
 
     async def slowly(*arguments, **options):
-        await tiering.archive.clock.sleep_ms(10)
+        await archive_manager.archive.clock.sleep_ms(10)
         return await get(*arguments, **options)
 
-    monkeypatch.setattr(tiering.archive.store, "get", slowly)
+    monkeypatch.setattr(archive_manager.archive.store, "get", slowly)
 
 
 @pytest.mark.parametrize("reader", ["records", "snapshot", "batches", "consume"])
@@ -88,7 +88,7 @@ def test_the_tools_know_the_archive_and_its_topic(cluster: Cluster, tmp_path: Pa
     def offset(at: str) -> int:
         return int(output(cluster, "offsets", "orders", "--at", at).splitlines()[1].split()[2])
 
-    cluster.wait_until(lambda: cluster.node(1).broker.tiering.archive.copies.size_bytes > 1000 * COUNT)
+    cluster.wait_until(lambda: cluster.node(1).broker.archive_manager.archive.copies.size_bytes > 1000 * COUNT)
     assert (offset("earliest"), offset("earliest-local") >= COUNT - 3) == (0, True)
     assert offset("earliest-local") <= offset("earliest-pending-upload") <= COUNT
     assert REMOTE_METADATA_TOPIC not in output(cluster, "topics", "list") + cluster.describe()
@@ -141,7 +141,7 @@ def test_the_doctor_and_the_metrics_follow_an_outage(cluster: Cluster, tmp_path:
     found = figures(cluster)
     assert found["remote_log_size_bytes"] > 1000 * COUNT and found["remote_copy_bytes_total"] >= found["remote_log_size_bytes"]
     assert (found["remote_log_metadata_count"] >= 4, found["remote_copy_lag_segments"]) == (True, 0)
-    store = cluster.node(1).broker.tiering.archive.store
+    store = cluster.node(1).broker.archive_manager.archive.store
     with mock.patch.object(store, "_root", tmp_path / "unmounted"), mock.patch("raftlog.doctor.checks.archive.FORESEEN_S_MAX", math.inf):
         write(cluster)
         findings_until(cluster, "can't use the archive", "of partition orders-0\n", "while uploads are behind, the disk of broker 1 lasts for")
@@ -166,8 +166,8 @@ def test_the_doctor_names_an_open_transaction_and_a_damaged_object(cluster: Clus
 
 
 def test_the_doctor_names_a_segment_that_is_not_part_of_the_log(cluster: Cluster) -> None:
-    tiering = cluster.node(1).broker.tiering
-    (remote,) = tiering.archive.topic.catalog.partitions.values()
+    archive_manager = cluster.node(1).broker.archive_manager
+    (remote,) = archive_manager.archive.topic.catalog.partitions.values()
     cluster.run(lambda: remote.add(RemoteSegment(bytes(16), 2, 5, 100, 0, 0, ((7, 2),)), SegmentState.COPY_FINISHED))
     findings_until(cluster, "1 remote segment of partition orders-0 is not part of the log")
 

@@ -37,7 +37,7 @@ def test_a_healthy_cluster_and_one_without_a_broker(raftlog_cluster_factory: Cal
     (down,) = [finding for finding in found["findings"] if finding["check"] == "brokers"]
     assert (down["level"], down["subjects"]) == ("problem", [f"broker {gone}"])
     assert down["finding"].startswith(f"broker {gone} (") and down["finding"].endswith(") is down")
-    assert down["meaning"] and {frozenset(cure) for cure in down["cures"]} == {frozenset({"command", "when"})}
+    assert down["meaning"] and {frozenset(fix) for fix in down["cures"]} == {frozenset({"command", "when"})}
     assert cli("doctor", *OF_THIS_MACHINE, status=1).startswith(f"PROBLEM (brokers): broker {gone} (")
 
 

@@ -152,11 +152,11 @@ def test_a_record_is_mended_and_sent_again(browser: TestClient, topic: str) -> N
     assert again.url.path != first and DIGITS in again.text
     form = browser.get(f"/topics/{topic}/send", params={"like": first.removeprefix(f"/topics/{topic}/records/")}).text
     fields = fields_in(form)
-    mended = send(browser, topic, **fields | {"value": fields["value"].replace('"id": 7', '"id": 8')})
+    repaired = send(browser, topic, **fields | {"value": fields["value"].replace('"id": 7', '"id": 8')})
     exported = [json.loads(line) for line in browser.get(f"/topics/{topic}/export.jsonl").text.splitlines()]
     assert [record["value"] for record in exported] == [value.replace("7", "8", 1), value, value]
     assert all(record["headers"] == exported[0]["headers"] and record["key"] == "k" for record in exported)
-    assert exported[0]["offset"] == int(mended.rpartition("/")[2])
+    assert exported[0]["offset"] == int(repaired.rpartition("/")[2])
     refused = browser.post(f"/topics/{topic}/send", data=fields | {"value": "{"})
     assert refused.status_code == 400 and "not JSON any more" in refused.text
     refused = browser.post(f"/topics/{topic}/send", data={"value": "x", "partition": "99"})

@@ -88,13 +88,13 @@ def table_of(messages: list[tuple[int, bytes, bytes | None]]) -> dict[bytes, byt
     return table
 
 
-def update(cluster: Cluster, topic: str, table: dict[bytes, bytes], chance: random.Random, *, count: int, **more: Any) -> None:
+def update(cluster: Cluster, topic: str, table: dict[bytes, bytes], rng: random.Random, *, count: int, **more: Any) -> None:
     """Write `count` acknowledged updates to 50 keys, every tenth a tombstone, and apply them to `table`."""
     producer = producer_for(cluster, **more)
     errors: list[Any] = []
     for number in range(count):
-        key = b"key-%d" % chance.randrange(50)
-        value = None if chance.random() < 0.1 else b"value-%d-" % number + chance.randbytes(30)
+        key = b"key-%d" % rng.randrange(50)
+        value = None if rng.random() < 0.1 else b"value-%d-" % number + rng.randbytes(30)
         table.pop(key, None)
         if value is not None:
             table[key] = value
@@ -128,9 +128,9 @@ def is_clean(cluster: Cluster, topic: str) -> bool:
 def test_a_late_reader_sees_the_last_value_of_each_key(cluster: Cluster, codec: str) -> None:
     cluster.create_topic("t", config={**TOPIC, "min.insync.replicas": 2})
     table: dict[bytes, bytes] = {}
-    chance = random.Random(codec)
+    rng = random.Random(codec)
     for _ in range(3):
-        update(cluster, "t", table, chance, count=1500, **{"compression.type": codec})
+        update(cluster, "t", table, rng, count=1500, **{"compression.type": codec})
         wait_for(lambda: is_clean(cluster, "t"), "all replicas are compacted")
         messages = read(cluster, "t")
         assert table_of(messages) == table
@@ -141,7 +141,7 @@ def test_a_late_reader_sees_the_last_value_of_each_key(cluster: Cluster, codec: 
     # librdkafka sends its request to the dead leader and waits for it if the metadata still names it.
     wait_for(lambda: cluster.leader_of("t") not in (NO_NODE, leader), "another replica leads")
     assert table_of(read(cluster, "t")) == table  # Read another replica, which was compacted separately.
-    update(cluster, "t", table, chance, count=200)
+    update(cluster, "t", table, rng, count=200)
     assert table_of(read(cluster, "t")) == table
 
 
@@ -174,12 +174,12 @@ def test_records_without_a_key_are_refused(cluster: Cluster) -> None:
 @pytest.mark.parametrize("seed", seeds(2, short=0, long=1))
 def test_compaction_with_killed_nodes(cluster: Cluster, seed: int) -> None:
     """Kill single nodes and sometimes all of them. At the end every acknowledged update must be there."""
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     cluster.create_topic("t", config={**TOPIC, "segment.bytes": 8192, "min.insync.replicas": 2})
     table: dict[bytes, bytes] = {}
     for round_number in range(6):
-        update(cluster, "t", table, chance, count=400)
-        victims = list(cluster.node_ids) if round_number % 3 == 2 else [chance.choice(cluster.node_ids)]
+        update(cluster, "t", table, rng, count=400)
+        victims = list(cluster.node_ids) if round_number % 3 == 2 else [rng.choice(cluster.node_ids)]
         for node_id in victims:
             cluster.kill(node_id)
         cluster.restart(*victims)
@@ -200,9 +200,9 @@ def test_committed_offsets_survive_compaction(cluster: Cluster) -> None:
     settings = {"bootstrap.servers": cluster.bootstrap_servers, "enable.auto.commit": False, "log_level": 0}
     consumers = {group: Consumer({**settings, "group.id": group}) for group in ("one", "two", "three")}
     expected: dict[tuple[str, int], int] = {}
-    chance = random.Random(3)
+    rng = random.Random(3)
     for number in range(1500):
-        group, partition = chance.choice(list(consumers)), chance.randrange(20)
+        group, partition = rng.choice(list(consumers)), rng.randrange(20)
         expected[group, partition] = number
         consumers[group].commit(offsets=[Place("t", partition, number)], asynchronous=False)
     for consumer in consumers.values():

@@ -60,8 +60,8 @@ LAYOUTS: Final[Mapping[str, tuple[int, bool]]] = {
 class HostileRequests:
     """Creates random requests for one listener."""
 
-    def __init__(self, chance: random.Random, *, topic_id: uuid.UUID) -> None:
-        self._chance = chance
+    def __init__(self, rng: random.Random, *, topic_id: uuid.UUID) -> None:
+        self._rng = rng
         self._topic_ids = (topic_id, uuid.UUID(int=0), uuid.UUID(int=1), uuid.UUID(int=2**128 - 1))
 
     def well_formed(self, api_key: int, version: int, *, envelopes: int = DEPTH_OF_ENVELOPES_MAX) -> bytes:
@@ -69,95 +69,95 @@ class HostileRequests:
         if api_key == ApiKey.ENVELOPE and envelopes:
             return self._envelope(version)
         fields = self._struct(api_message(api_key, True).version(version))
-        return encode_request(api_key, version, self._chance.getrandbits(31), self._chance.choice((None, "", "hostile", "two\nlines")), fields)
+        return encode_request(api_key, version, self._rng.getrandbits(31), self._rng.choice((None, "", "hostile", "two\nlines")), fields)
 
     def damaged(self, content: bytes) -> bytes:
         """Return a copy with one to three random changes."""
         damaged = bytearray(content)
-        for _ in range(self._chance.choice((1, 1, 1, 2, 3))):
-            self._chance.choice(CHANGES)(self._chance, damaged)
+        for _ in range(self._rng.choice((1, 1, 1, 2, 3))):
+            self._rng.choice(CHANGES)(self._rng, damaged)
         return bytes(damaged)
 
     def _envelope(self, version: int) -> bytes:
-        inner_key = self._chance.choice((*FORWARDED, ApiKey.ENVELOPE))
-        inner = self.well_formed(inner_key, self._chance.randint(*API_VERSIONS[inner_key]), envelopes=0)
-        if self._chance.random() < 0.7:
+        inner_key = self._rng.choice((*FORWARDED, ApiKey.ENVELOPE))
+        inner = self.well_formed(inner_key, self._rng.randint(*API_VERSIONS[inner_key]), envelopes=0)
+        if self._rng.random() < 0.7:
             inner = self.damaged(inner)
-        address = self._chance.choice((b"\x7f\0\0\1", bytes(16), b"", bytes(5)))
-        fields = {"request_data": inner, "request_principal": self._chance.choice((None, b"", b"\0\0")), "client_host_address": address}
+        address = self._rng.choice((b"\x7f\0\0\1", bytes(16), b"", bytes(5)))
+        fields = {"request_data": inner, "request_principal": self._rng.choice((None, b"", b"\0\0")), "client_host_address": address}
         return encode_request(ApiKey.ENVELOPE, version, 7, "hostile", fields)
 
     def _struct(self, plan: MessageSchema) -> Fields:
         return Fields(**{name: self._value(spec) for name, spec in plan.specs.items()})
 
     def _value(self, spec: FieldSpec) -> Any:
-        chance = self._chance
+        rng = self._rng
         if spec.is_array:
-            if spec.is_nullable and chance.random() < 0.1:
+            if spec.is_nullable and rng.random() < 0.1:
                 return None
-            items = [self._item(spec) for _ in range(chance.choice((0, 1, 1, 2, ITEMS_MAX)))]
-            return items + items[:1] * chance.choice((0, 0, 1, 2))  # The same item up to three times.
-        if spec.is_nullable and chance.random() < 0.2:
+            items = [self._item(spec) for _ in range(rng.choice((0, 1, 1, 2, ITEMS_MAX)))]
+            return items + items[:1] * rng.choice((0, 0, 1, 2))  # The same item up to three times.
+        if spec.is_nullable and rng.random() < 0.2:
             return None
         return self._item(spec)
 
     def _item(self, spec: FieldSpec) -> Any:
-        chance = self._chance
+        rng = self._rng
         if spec.struct is not None:
             return self._struct(spec.struct)
         if spec.kafka_type == "string":
-            return chance.choice(STRINGS)
+            return rng.choice(STRINGS)
         if spec.kafka_type == "bytes":
-            return chance.choice((b"", b"\0", bytes(100), chance.randbytes(50)))
+            return rng.choice((b"", b"\0", bytes(100), rng.randbytes(50)))
         if spec.kafka_type == "records":
-            return chance.choice((b"", damaged_batch(chance), damaged_batch(chance), good_batch()))
+            return rng.choice((b"", damaged_batch(rng), damaged_batch(rng), good_batch()))
         if spec.kafka_type == "uuid":
-            return chance.choice(self._topic_ids)
+            return rng.choice(self._topic_ids)
         if spec.kafka_type == "bool":
-            return chance.random() < 0.5
+            return rng.random() < 0.5
         if spec.kafka_type == "float64":
-            return chance.choice((0.0, -1.0, float("nan"), float("inf")))
+            return rng.choice((0.0, -1.0, float("nan"), float("inf")))
         return self._number(spec)
 
     def _number(self, spec: FieldSpec) -> int:
         bits, signed = LAYOUTS[spec.kafka_type]
         low, high = (-(1 << (bits - 1)), (1 << (bits - 1)) - 1) if signed else (0, (1 << bits) - 1)
         if spec.kafka_type.startswith("timedelta") or spec.name in ("max_wait", "timeout"):
-            return self._chance.choice(TIMES_MS)
+            return self._rng.choice(TIMES_MS)
         drawn = [number for number in INTEGERS if low <= number <= high]
         if spec.name not in NUMBERS_OF_NODES:
             drawn.append(NODE_ID)
-        return self._chance.choice(drawn)
+        return self._rng.choice(drawn)
 
 
 def good_batch() -> bytes:
     return encode_batch([Record(0, 1_700_000_000_000, b"key", b"value", (("name", b"content"),)), Record(1, 1_700_000_000_001, None, None)])
 
 
-def damaged_batch(chance: random.Random) -> bytes:
+def damaged_batch(rng: random.Random) -> bytes:
     batch = bytearray(good_batch())
-    for _ in range(chance.choice((1, 1, 2))):
-        chance.choice(CHANGES)(chance, batch)
+    for _ in range(rng.choice((1, 1, 2))):
+        rng.choice(CHANGES)(rng, batch)
     return bytes(batch)
 
 
 # Each function damages the bytes in place.
 
 
-def _cut(chance: random.Random, content: bytearray) -> None:
-    del content[chance.randrange(len(content) + 1) :]
+def _cut(rng: random.Random, content: bytearray) -> None:
+    del content[rng.randrange(len(content) + 1) :]
 
 
-def _flip(chance: random.Random, content: bytearray) -> None:
-    for _ in range(chance.choice((1, 1, 2, 8))):
+def _flip(rng: random.Random, content: bytearray) -> None:
+    for _ in range(rng.choice((1, 1, 2, 8))):
         if content:
-            content[chance.randrange(len(content))] ^= 1 << chance.randrange(8)
+            content[rng.randrange(len(content))] ^= 1 << rng.randrange(8)
 
 
-def _overwrite(chance: random.Random, content: bytearray) -> None:
+def _overwrite(rng: random.Random, content: bytearray) -> None:
     """Overwrite a random position with extreme lengths, counts or numbers."""
-    position = chance.randrange(len(content) + 1)
-    forged = chance.choice(
+    position = rng.randrange(len(content) + 1)
+    forged = rng.choice(
         (
             struct.pack(">i", 2**31 - 1),
             struct.pack(">i", -1),
@@ -176,28 +176,28 @@ def _overwrite(chance: random.Random, content: bytearray) -> None:
     content[position : position + len(forged)] = forged
 
 
-def _insert(chance: random.Random, content: bytearray) -> None:
-    position = chance.randrange(len(content) + 1)
-    content[position:position] = chance.randbytes(chance.choice((1, 2, 4, 50)))
+def _insert(rng: random.Random, content: bytearray) -> None:
+    position = rng.randrange(len(content) + 1)
+    content[position:position] = rng.randbytes(rng.choice((1, 2, 4, 50)))
 
 
-def _remove(chance: random.Random, content: bytearray) -> None:
-    position = chance.randrange(len(content) + 1)
-    del content[position : position + chance.choice((1, 2, 4, 8))]
+def _remove(rng: random.Random, content: bytearray) -> None:
+    position = rng.randrange(len(content) + 1)
+    del content[position : position + rng.choice((1, 2, 4, 8))]
 
 
-def _repeat(chance: random.Random, content: bytearray) -> None:
-    position = chance.randrange(len(content) + 1)
-    piece = content[position : position + chance.randrange(1, 40)]
+def _repeat(rng: random.Random, content: bytearray) -> None:
+    position = rng.randrange(len(content) + 1)
+    piece = content[position : position + rng.randrange(1, 40)]
     content[position:position] = piece
 
 
-def _other_version(chance: random.Random, content: bytearray) -> None:
-    content[2:4] = struct.pack(">h", chance.choice((-1, 0, 1, 2, 5, 9, 12, 13, 14, 18, 19, 100, 2**15 - 1)))
+def _other_version(rng: random.Random, content: bytearray) -> None:
+    content[2:4] = struct.pack(">h", rng.choice((-1, 0, 1, 2, 5, 9, 12, 13, 14, 18, 19, 100, 2**15 - 1)))
 
 
-def _other_api(chance: random.Random, content: bytearray) -> None:
-    content[0:2] = struct.pack(">h", chance.choice((-1, 0, 1, 3, 4, 18, 52, 58, 62, 88, 93, 1000, 32000, 32001, 32002)))
+def _other_api(rng: random.Random, content: bytearray) -> None:
+    content[0:2] = struct.pack(">h", rng.choice((-1, 0, 1, 3, 4, 18, 52, 58, 62, 88, 93, 1000, 32000, 32001, 32002)))
 
 
 CHANGES: Final[tuple[Callable[[random.Random, bytearray], None], ...]] = (

@@ -36,9 +36,9 @@ class Place(NamedTuple):
 class MutatedRequests:
     """Creates valid requests of each API and version from the recorded ones, and random mutations of them."""
 
-    def __init__(self, chance: Random, recorded: Recorded, *, topic_id: uuid.UUID) -> None:
-        self._chance = chance
-        self._hostile = HostileRequests(chance, topic_id=topic_id)
+    def __init__(self, rng: Random, recorded: Recorded, *, topic_id: uuid.UUID) -> None:
+        self._rng = rng
+        self._hostile = HostileRequests(rng, topic_id=topic_id)
         self._fields: dict[int, list[tuple[int, dict[str, Any]]]] = {}  # By API: the recorded versions and their fields.
         for (_, api_key, version), frames in sorted(recorded.items()):
             for frame in frames:
@@ -56,38 +56,38 @@ class MutatedRequests:
         """Return the fields of a recorded request from the nearest version, as far as this version has them."""
         rows = self._fields[api_key]
         nearest = min(abs(other - version) for other, _ in rows)
-        asked = self._chance.choice([fields for other, fields in rows if abs(other - version) == nearest])
+        asked = self._rng.choice([fields for other, fields in rows if abs(other - version) == nearest])
         return _fitting(api_message(api_key, True).version(version), asked)
 
     def encoded(self, api_key: int, version: int, fields: Mapping[str, Any]) -> bytes:
-        return encode_request(api_key, version, self._chance.getrandbits(31), "ordinary", fields)
+        return encode_request(api_key, version, self._rng.getrandbits(31), "ordinary", fields)
 
     def with_another_value(self, api_key: int, version: int, fields: dict[str, Any]) -> bytes:
         """Change one field to an unusual value of its type, or repeat or remove list items."""
-        chance = self._chance
+        rng = self._rng
         some = list(places(api_message(api_key, True).version(version), fields))
         if not some:
             return self.encoded(api_key, version, fields)
-        place = chance.choice(some)
+        place = rng.choice(some)
         return self.encoded(api_key, version, changed(fields, place.path, self._other_value(place.spec, value_at(fields, place.path))))
 
     def _other_value(self, spec: FieldSpec, value: Any) -> Any:
-        chance = self._chance
-        if spec.is_nullable and chance.random() < 0.2:
+        rng = self._rng
+        if spec.is_nullable and rng.random() < 0.2:
             return None
         if not spec.is_array:
             return self._hostile._item(spec)
         items = list(value or [self._hostile._item(spec)])
-        return chance.choice((items * 2, items[:1] * 3, [], [self._hostile._item(spec), *items], items * MANY))
+        return rng.choice((items * 2, items[:1] * 3, [], [self._hostile._item(spec), *items], items * MANY))
 
     def with_invalid_encoding(self, api_key: int, version: int, fields: dict[str, Any]) -> bytes:
         """Put a null in place of a string, or an invalid count in front of a list."""
-        chance = self._chance
+        rng = self._rng
         some = [place for place in places(api_message(api_key, True).version(version), fields) if place.spec.tag is None]
         some = [place for place in some if place.spec.is_array or (place.spec.kafka_type == "string" and place.spec.struct is None)]
         if not some:
             return self.damaged(self.encoded(api_key, version, fields))
-        place = chance.choice(some)
+        place = rng.choice(some)
         if not place.spec.is_array:
             return self._with_null(api_key, version, changed(fields, place.path, MARKER))
         item = self._hostile._item(place.spec)
@@ -105,7 +105,7 @@ class MutatedRequests:
         """Change the count of a list. The two encodings first differ in its last byte."""
         bodies = [encode_request(api_key, version, 1, "ordinary", fields) for fields in (empty, one)]
         end = next(index for index, (left, right) in enumerate(zip(*bodies, strict=False)) if left != right) + 1
-        count = self._chance.choice(COUNTS)
+        count = self._rng.choice(COUNTS)
         if not has_flexible_header(api_key, version):
             return bodies[0][: end - 4] + struct.pack(">i", count) + bodies[0][end:]
         return bodies[0][: end - 1] + _uvarint((count + 1) % 2**32) + bodies[0][end:]

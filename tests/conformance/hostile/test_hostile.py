@@ -69,12 +69,12 @@ def port(request: pytest.FixtureRequest, cluster: Cluster) -> int:
 
 @pytest.mark.parametrize("port", [pytest.param("broker", marks=pytest.mark.long), "controller"], indirect=True)
 def test_every_api_and_version(cluster: Cluster, port: int, watched: LogCheck) -> None:
-    chance = random.Random(SEED)
+    rng = random.Random(SEED)
     versions = [(api_key, version) for api_key, (low, high) in advertised(port).items() for version in range(low, high + 1)]
     assert len(versions) > 20
     faults: list[str] = []
     for _ in range(ROUNDS):
-        requests = HostileRequests(chance, topic_id=target(cluster))
+        requests = HostileRequests(rng, topic_id=target(cluster))
         for api_key, version in versions:
             valid = requests.well_formed(api_key, version)
             answer = send(port, valid, api_key=api_key)
@@ -87,11 +87,11 @@ def test_every_api_and_version(cluster: Cluster, port: int, watched: LogCheck) -
 
 
 def test_garbage_between_frames(port: int, watched: LogCheck) -> None:
-    chance = random.Random(SEED)
+    rng = random.Random(SEED)
     good = frame(encode_request(ApiKey.API_VERSIONS, 0, 1, "hostile", {}))
     for size in (1, 3, 4, 5, 100, 70_000):
         for _ in range(5):
-            received = exchange(port, good + chance.randbytes(size) + good)
+            received = exchange(port, good + rng.randbytes(size) + good)
             if size > 100 and not received:
                 continue  # Unread data makes the kernel drop the response.
             assert struct.unpack_from(">i", received, 4)[0] == 1, f"seed {SEED}: the first request must get a response"
@@ -152,12 +152,12 @@ def test_a_client_that_never_reads_its_responses(cluster: Cluster, port: int, wa
 
 def test_the_private_raft_api(cluster: Cluster, watched: LogCheck) -> None:
     """Peers that are not voters of this cluster are refused."""
-    chance = random.Random(SEED)
+    rng = random.Random(SEED)
     port = port_of(cluster, "controller")
     cluster_id = cluster.cluster_id.encode()
     hello = struct.pack(">iiq16sB", NODE_ID, NODE_ID, 1, bytes(16), len(cluster_id)) + cluster_id
     header = struct.pack(">hhih", RAFT_API_KEY, 0, 5, -1)
-    requests = HostileRequests(chance, topic_id=uuid.UUID(int=1))
+    requests = HostileRequests(rng, topic_id=uuid.UUID(int=1))
     for _ in range(200):
         send(port, header + requests.damaged(hello), api_key=None)
     answer = exchange(port, frame(header + hello) + frame(b"\0" * 17) + frame(b"\xff" * 40))

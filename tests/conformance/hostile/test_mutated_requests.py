@@ -53,10 +53,10 @@ def cluster_and_requests(request: pytest.FixtureRequest, monkeypatch_module: pyt
     settings: dict[str, object] = {"auto.create.topics.enable": False}
     if request.param == "with an authorizer":
         settings |= {"authorizer.class.name": STANDARD_AUTHORIZER, "super.users": "User:ANONYMOUS"}
-        allows, chance = Access.allows, random.Random(SEED)
+        allows, rng = Access.allows, random.Random(SEED)
 
         def allows_some(access: Access, context: RequestContext, *arguments: Any, **options: Any) -> bool:
-            return chance.random() < ALLOWED_SHARE if context.client_id == MUTATED else allows(access, context, *arguments, **options)
+            return rng.random() < ALLOWED_SHARE if context.client_id == MUTATED else allows(access, context, *arguments, **options)
 
         monkeypatch_module.setattr(Access, "allows", allows_some)
     running = Cluster(1, settings)

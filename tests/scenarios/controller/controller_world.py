@@ -167,8 +167,8 @@ class World:
         self.settings = settings(**changes)
         self.log = FakeLog()
         self.clock = VirtualClock(asyncio.get_running_loop())
-        self.chance = random.Random(7)
-        self.environment = Environment(clock=self.clock, random=self.chance, files=None, network=None)  # type: ignore[arg-type]
+        self.rng = random.Random(7)
+        self.environment = Environment(clock=self.clock, random=self.rng, files=None, network=None)  # type: ignore[arg-type]
         self.controllers = {node_id: self.new_controller(node_id) for node_id in (1, 2)}
         self.brokers: dict[int, Broker] = {}
         self.are_logs_reported = False
@@ -214,7 +214,7 @@ class World:
         """Start a new process of a broker, with the same disk as the previous one."""
         before = self.brokers.get(node_id)
         directory = uuid.UUID(int=1000 + node_id)
-        incarnation = uuid.UUID(int=self.chance.getrandbits(128), version=4)
+        incarnation = uuid.UUID(int=self.rng.getrandbits(128), version=4)
         self.brokers[node_id] = Broker(node_id, incarnation, directory, rack if before is None else before.rack, reports=self.are_logs_reported)
         if before is not None and is_clean:
             self.brokers[node_id].closed_in = before.epoch

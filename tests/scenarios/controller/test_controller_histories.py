@@ -108,9 +108,9 @@ class Checker:
 class History:
     """Random actions of brokers, clients and the quorum."""
 
-    def __init__(self, world: World, chance: random.Random) -> None:
+    def __init__(self, world: World, rng: random.Random) -> None:
         self.world = world
-        self.chance = chance
+        self.rng = rng
         self.tasks: list[asyncio.Task] = []
         self.asked: dict[tuple[str, int], set[frozenset[int]]] = {}  # The target replicas of all reassignments.
 
@@ -118,9 +118,9 @@ class History:
         self.tasks.append(asyncio.get_running_loop().create_task(coroutine))
 
     def broker(self) -> Broker:
-        node_id = self.chance.choice(NODES)
+        node_id = self.rng.choice(NODES)
         if node_id not in self.world.brokers:
-            return self.world.process(node_id, rack=self.chance.choice(["a", "b"]))
+            return self.world.process(node_id, rack=self.rng.choice(["a", "b"]))
         return self.world.brokers[node_id]
 
     def some_partition(self) -> tuple[str, int] | None:
@@ -128,8 +128,8 @@ class History:
         names = sorted(name for name in image.topics if image.topics[name].partitions)
         if not names:
             return None
-        name = self.chance.choice(names)
-        return name, self.chance.choice(sorted(image.topics[name].partitions))
+        name = self.rng.choice(names)
+        return name, self.rng.choice(sorted(image.topics[name].partitions))
 
     async def step(self) -> None:
         actions = {
@@ -152,19 +152,19 @@ class History:
             self.fail_over: 1,
             self.unregister: 0.2,
         }
-        action = self.chance.choices(list(actions), list(actions.values()))[0]
+        action = self.rng.choices(list(actions), list(actions.values()))[0]
         await action()
 
     async def restart(self) -> None:
         broker = self.broker()
         broker.connection.close()
-        self.world.process(broker.node_id, is_clean=self.chance.random() < 0.5)
+        self.world.process(broker.node_id, is_clean=self.rng.random() < 0.5)
 
     async def register(self) -> None:
         self.later(self.world.register(self.broker()))
 
     async def heartbeat(self) -> None:
-        flags = {"shut_down": self.chance.random() < 0.05, "fence": self.chance.random() < 0.05, "behind": self.chance.random() < 0.1}
+        flags = {"shut_down": self.rng.random() < 0.05, "fence": self.rng.random() < 0.05, "behind": self.rng.random() < 0.1}
         broker = self.broker()
         self.later(self.world.register(broker) if broker.epoch == -1 else self.world.heartbeat(broker, **flags))
 
@@ -174,8 +174,8 @@ class History:
         broker.connection = type(broker.connection)()
 
     async def create(self) -> None:
-        name = self.chance.choice("tuvw.x_y") + self.chance.choice("abc")
-        asked = topic(name, partitions=self.chance.randint(1, 4), factor=self.chance.randint(1, 4))
+        name = self.rng.choice("tuvw.x_y") + self.rng.choice("abc")
+        asked = topic(name, partitions=self.rng.randint(1, 4), factor=self.rng.randint(1, 4))
         self.later(self.world.ask(19, create_topics(asked)))
 
     async def delete(self) -> None:
@@ -186,7 +186,7 @@ class History:
     async def add_partitions(self) -> None:
         found = self.some_partition()
         if found is not None:
-            asked = fields(name=found[0], count=self.chance.randint(1, 6), assignments=None)
+            asked = fields(name=found[0], count=self.rng.randint(1, 6), assignments=None)
             self.later(self.world.ask(37, fields(topics=(asked,), timeout=1, validate_only=False)))
 
     async def alter(self) -> None:
@@ -194,9 +194,9 @@ class History:
         if found is None:
             return
         partition = self.world.active.image.partition(found)
-        isr = [node_id for node_id in partition.replicas if node_id == partition.leader or self.chance.random() < 0.6]
+        isr = [node_id for node_id in partition.replicas if node_id == partition.leader or self.rng.random() < 0.6]
         leader = self.world.brokers.get(partition.leader)
-        if leader is None or self.chance.random() < 0.05:
+        if leader is None or self.rng.random() < 0.05:
             leader = self.broker()
         self.later(self.world.ask(56, alter_partition(leader, self.world.active.image, *found, tuple(isr))))
 
@@ -205,8 +205,8 @@ class History:
         if found is None:
             return
         replicas = None
-        if self.chance.random() < 0.7:
-            replicas = tuple(self.chance.sample(NODES, self.chance.randint(1, 3)))
+        if self.rng.random() < 0.7:
+            replicas = tuple(self.rng.sample(NODES, self.rng.randint(1, 3)))
             self.asked.setdefault(found, set()).add(frozenset(replicas))
         asked = fields(partition_index=found[1], replicas=replicas)
         request = fields(topics=(fields(name=found[0], partitions=(asked,)),), allow_replication_factor_change=True, timeout=1)
@@ -217,7 +217,7 @@ class History:
         image = self.world.active.image
         moving = [(name, index) for name, indexes in sorted(image.reassigning.items()) for index in sorted(indexes)]
         if moving:
-            name, index = self.chance.choice(moving)
+            name, index = self.rng.choice(moving)
             partition = image.partition((name, index))
             isr = tuple(n for n in partition.replicas if n == partition.leader or (n in image.brokers and image.brokers[n].active))
             if partition.leader in self.world.brokers:
@@ -232,13 +232,13 @@ class History:
         self.later(asked())
 
     async def elect(self) -> None:
-        self.later(self.world.ask(43, fields(election_type=self.chance.choice((0, 0, 1)), topic_partitions=None, timeout=1)))
+        self.later(self.world.ask(43, fields(election_type=self.rng.choice((0, 0, 1)), topic_partitions=None, timeout=1)))
 
     async def config(self) -> None:
         found = self.some_partition()
         if found is not None:
-            value = self.chance.choice(("true", "false"))
-            change = fields(name="unclean.leader.election.enable", value=value, config_operation=self.chance.choice((0, 1)))
+            value = self.rng.choice(("true", "false"))
+            change = fields(name="unclean.leader.election.enable", value=value, config_operation=self.rng.choice((0, 1)))
             resource = fields(resource_type=2, resource_name=found[0], configs=(change,))
             self.later(self.world.ask(44, fields(resources=(resource,), validate_only=False)))
 
@@ -246,19 +246,19 @@ class History:
         self.later(self.world.ask(64, fields(broker_id=self.broker().node_id)))
 
     async def wait(self) -> None:
-        await asyncio.sleep(self.chance.choice((0.001, 0.01, 0.1, 0.1, 0.3, 0.3, 3.0)))
+        await asyncio.sleep(self.rng.choice((0.001, 0.01, 0.1, 0.1, 0.3, 0.3, 3.0)))
 
     async def hold(self) -> None:
         self.world.log.hold = True
-        self.world.log.timed_out = self.chance.random() < 0.3
+        self.world.log.timed_out = self.rng.random() < 0.3
 
     async def release(self) -> None:
         self.world.log.hold = self.world.log.timed_out = False
         self.world.log.release()
 
     async def fail_over(self) -> None:
-        survivors = self.chance.randint(0, len(self.world.log.open))
-        self.world.log.elect(self.world.controllers[self.chance.choice((1, 2))], survivors=survivors)
+        survivors = self.rng.randint(0, len(self.world.log.open))
+        self.world.log.elect(self.world.controllers[self.rng.choice((1, 2))], survivors=survivors)
 
     async def settle(self) -> None:
         await self.release()
@@ -266,15 +266,15 @@ class History:
 
 
 async def simulate(seed: int) -> World:
-    chance = random.Random(seed)
-    world = World(leader_imbalance_check_interval_seconds=1, broker_session_timeout_ms=2000, min_insync_replicas=chance.choice((1, 2)))
+    rng = random.Random(seed)
+    world = World(leader_imbalance_check_interval_seconds=1, broker_session_timeout_ms=2000, min_insync_replicas=rng.choice((1, 2)))
     checker = Checker(world)
-    history = History(world, chance)
+    history = History(world, rng)
     world.log.elect(world.controllers[1])
     await world.up(*NODES)
     for _ in range(STEPS):
         await history.step()
-        if chance.random() < 0.8:
+        if rng.random() < 0.8:
             await asyncio.sleep(0)  # Otherwise the next action happens at the same moment.
     await history.settle()
     assert all(task.done() for task in history.tasks), "every request must get a response"
@@ -283,7 +283,7 @@ async def simulate(seed: int) -> World:
     assert world.active._decisions.image is world.active.image
     first, second = (controller.image for controller in world.controllers.values())
     assert first == second and checker.before is first
-    check_replay(world, chance)
+    check_replay(world, rng)
     check_reassignments(world, history.asked)
     return world
 
@@ -325,9 +325,9 @@ def committed(world: World) -> Iterator[r.MetadataRecord]:
             yield record
 
 
-def check_replay(world: World, chance: random.Random) -> None:
+def check_replay(world: World, rng: random.Random) -> None:
     """Check that a snapshot at any batch plus the rest of the log gives the same image as the whole log."""
-    cut = chance.randrange(len(world.log.batches) + 1)
+    cut = rng.randrange(len(world.log.batches) + 1)
     image = MetadataImage()
     for batch in world.log.batches[:cut]:
         image, _ = applied(image, batch)

@@ -23,8 +23,8 @@ from raftlog.core.coordinators.groups.offsets import CommitRequest, TopicOffset
 from raftlog.core.coordinators.groups.shard import GroupShard
 from raftlog.core.coordinators.regexes import compile_regex
 from raftlog.core.coordinators.shard import LATER, Instant, Outcome, TurnContext
-from raftlog.core.log.compaction import KeyOffsets, Survival
-from raftlog.core.log.replay.latest_per_key import NewestRecords
+from raftlog.core.log.compaction import CompactionFilter, KeyOffsets
+from raftlog.core.log.replay.latest_per_key import LatestPerKey
 from raftlog.core.log.transactions import AbortedTransaction
 from raftlog.core.metadata.entities import MetadataDelta, Partition, Topic
 from raftlog.core.metadata.image import MetadataImage
@@ -437,7 +437,7 @@ class World:
 
     def _load(self, log: Iterable[bytes]) -> GroupShard:
         """Return the state of a new coordinator."""
-        newest, shard = NewestRecords(), GroupShard()
+        newest, shard = LatestPerKey(), GroupShard()
         deque(newest.read(b"".join(log)), maxlen=0)
         deque(newest.finish(), maxlen=0)
         for stored in (*newest.pending(), *newest.survivors()):
@@ -503,7 +503,7 @@ def _compacted(batches: Sequence[bytes]) -> list[bytes]:
     keys.transactions.expect(aborted)
     for batch in batches[: min(open_starts.values(), default=len(batches))]:
         deque(keys.learn(parse_header(batch), batch), maxlen=0)
-    survival = Survival(keys, is_last_of_producer=lambda _: False, now_ms=0, delete_retention_ms=0)
+    survival = CompactionFilter(keys, is_last_of_producer=lambda _: False, now_ms=0, delete_retention_ms=0)
     survival.transactions.expect(aborted)
     left = []
     for batch in batches:

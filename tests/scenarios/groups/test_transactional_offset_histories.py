@@ -63,17 +63,17 @@ def expected(log: list[bytes]) -> tuple[dict[str, int], set[str], set[str]]:
 
 @pytest.mark.parametrize("seed", seeds(100, short=5))
 def test_the_log_decides_which_offsets_are_committed(seed: int) -> None:
-    chance, world = random.Random(seed), World()
+    rng, world = random.Random(seed), World()
     for number in range(STEPS):
-        topic, producer_id = chance.choice(TOPICS), chance.choice(PRODUCERS)
-        match chance.choices(("commit", "send", "end", "delete", "delete group", "writes", "failover"), weights=(10, 20, 12, 2, 1, 6, 3))[0]:
+        topic, producer_id = rng.choice(TOPICS), rng.choice(PRODUCERS)
+        match rng.choices(("commit", "send", "end", "delete", "delete group", "writes", "failover"), weights=(10, 20, 12, 2, 1, 6, 3))[0]:
             case "commit":
                 world.commit(None, number, topic=topic)
             case "send":
                 offsets = (TopicOffset(topic, 0, number, -1, ""),)
                 world.commit_in_transaction(producer_id, CommitRequest(member_id="", group_instance_id=None, generation=-1, offsets=offsets))
             case "end":
-                world.end_transaction(producer_id, committed=chance.random() < 0.6)
+                world.end_transaction(producer_id, committed=rng.random() < 0.6)
             case "delete":
                 world.delete_offset(topic)
             case "delete group":
@@ -81,7 +81,7 @@ def test_the_log_decides_which_offsets_are_committed(seed: int) -> None:
             case "writes":
                 world.hold = not world.hold
                 if not world.hold:
-                    world.settle(chance.choice((ErrorCode.none, ErrorCode.none, ErrorCode.coordinator_not_available)))
+                    world.settle(rng.choice((ErrorCode.none, ErrorCode.none, ErrorCode.coordinator_not_available)))
             case "failover":
                 world.failover()
         committed, pending, possible = expected(world.log)

@@ -27,8 +27,8 @@ class History:
     cluster_type = Cluster
 
     def __init__(self, seed: int, node_type: type[Node]) -> None:
-        self.chance = random.Random(seed)
-        self.cluster = self.cluster_type((1, 2, 3), min_insync=self.chance.choice((1, 2)), node_type=node_type)
+        self.rng = random.Random(seed)
+        self.cluster = self.cluster_type((1, 2, 3), min_insync=self.rng.choice((1, 2)), node_type=node_type)
         self.requests: list[FetchRequest] = []
         self.responses: list[FetchResponse] = []
         self.changes: list[tuple[int, object]] = []
@@ -37,7 +37,7 @@ class History:
         self.marks: dict[tuple[int, int], int] = {}
 
     def step(self) -> None:
-        action = self.chance.choices(
+        action = self.rng.choices(
             (
                 self.produce,
                 self.round,
@@ -59,20 +59,20 @@ class History:
         """Return a message in flight, usually the oldest. Some are lost, some are delivered twice."""
         if not items:
             return None
-        index = 0 if self.chance.random() < 0.8 else self.chance.randrange(len(items))
+        index = 0 if self.rng.random() < 0.8 else self.rng.randrange(len(items))
         item = items[index]
-        if self.chance.random() > 0.03:
+        if self.rng.random() > 0.03:
             del items[index]
-        return item if self.chance.random() > 0.03 else None
+        return item if self.rng.random() > 0.03 else None
 
     def _node(self) -> Node:
-        return self.cluster.nodes[self.chance.choice(tuple(self.cluster.nodes))]
+        return self.cluster.nodes[self.rng.choice(tuple(self.cluster.nodes))]
 
     def produce(self) -> None:
         node = self._node()
         if node.leading is not None:
             self.value += 1
-            node.produce(f"v{self.value}", acks_all=self.chance.random() < 0.8, now_ms=self.cluster.now_ms)
+            node.produce(f"v{self.value}", acks_all=self.rng.random() < 0.8, now_ms=self.cluster.now_ms)
 
     def round(self) -> None:
         """Fetch and handle the response at once."""
@@ -103,7 +103,7 @@ class History:
     def show(self) -> None:
         node = self._node()
         if node.alive:
-            node.apply_image(self.chance.choice(self.cluster.history[-3:]), self.cluster.now_ms)
+            node.apply_image(self.rng.choice(self.cluster.history[-3:]), self.cluster.now_ms)
 
     def isr(self) -> None:
         node = self._node()
@@ -125,7 +125,7 @@ class History:
 
     def fault(self) -> None:
         node = self._node()
-        what = self.chance.random()
+        what = self.rng.random()
         if not node.alive:
             self.cluster.restart(node.node_id)
         elif self.cluster.committed.brokers[node.node_id].fenced:
@@ -138,7 +138,7 @@ class History:
             self.cluster.fence(node.node_id)  # It keeps running and does not know.
 
     def wait(self) -> None:
-        self.cluster.now_ms += self.chance.choice((1, 100, LAG_MS_MAX + 1))
+        self.cluster.now_ms += self.rng.choice((1, 100, LAG_MS_MAX + 1))
 
     def violation(self) -> str | None:
         for node in self.cluster.nodes.values():
@@ -156,19 +156,19 @@ class MovingHistory(History):
 
     def __init__(self, seed: int, node_type: type[Node]) -> None:
         super().__init__(seed, node_type)
-        insync = self.chance.choice((1, 2))
+        insync = self.rng.choice((1, 2))
         self.cluster = self.cluster_type((1, 2, 3), min_insync=insync, node_type=node_type, spare=(4, 5))
 
     def step(self) -> None:
-        if self.chance.random() < 0.03:
+        if self.rng.random() < 0.03:
             self.reassign()
         super().step()
 
     def reassign(self) -> None:
-        if self.chance.random() < 0.25:
+        if self.rng.random() < 0.25:
             self.cluster.cancel()
         else:
-            self.cluster.reassign(tuple(self.chance.sample((1, 2, 3, 4, 5), self.chance.choice((2, 3)))))
+            self.cluster.reassign(tuple(self.rng.sample((1, 2, 3, 4, 5), self.rng.choice((2, 3)))))
 
 
 class EarlyCompletionCluster(Cluster):

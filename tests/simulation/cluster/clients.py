@@ -113,14 +113,14 @@ class Client:
         network: Network,
         bootstrap: Callable[[], Sequence[int]],
         recorder: Recorder,
-        chance: random.Random,
+        rng: random.Random,
         oracle: Oracle,
         tempo: Tempo | None = None,
     ) -> None:
         self.process = process
         self.oracle = oracle
         self.recorder = recorder
-        self.chance = chance
+        self.rng = rng
         self.tempo = tempo
         self._network = network
         self._bootstrap = bootstrap
@@ -132,10 +132,10 @@ class Client:
     async def pause(self, ms_max: int = PAUSE_MS_MAX) -> None:
         """Wait between requests: at most `ms_max` around a fault, longer when nothing happens, and briefly after the last one."""
         if self.tempo is not None and self.tempo.is_over:
-            await asyncio.sleep(self.chance.uniform(1, min(ms_max, PAUSE_MS_MAX)) / 1000)
+            await asyncio.sleep(self.rng.uniform(1, min(ms_max, PAUSE_MS_MAX)) / 1000)
             return
         calm_s = self.tempo.calm_s(asyncio.get_running_loop().time()) if self.tempo is not None else 0.0
-        await asyncio.sleep(calm_s * self.chance.uniform(0.5, 1) + self.chance.uniform(1, ms_max) / 1000)
+        await asyncio.sleep(calm_s * self.rng.uniform(0.5, 1) + self.rng.uniform(1, ms_max) / 1000)
 
     async def connection(self, port: int) -> PeerConnection:
         """Return an open connection to `port`. Raises PeerUnreachable."""
@@ -163,7 +163,7 @@ class Client:
 
     async def ask_anyone(self, api_key: int, fields: dict[str, Any], *, timeout_ms: int = REQUEST_MS_MAX) -> Fields:
         ports = list(self._bootstrap())
-        self.chance.shuffle(ports)
+        self.rng.shuffle(ports)
         for port in ports:
             try:
                 return await self.ask(port, api_key, fields, timeout_ms=timeout_ms)
@@ -241,7 +241,7 @@ class Admin(Client):
         """Ask the brokers in turn until one responds."""
         while True:
             ports = list(self._bootstrap())
-            self.chance.shuffle(ports)
+            self.rng.shuffle(ports)
             for port in ports:
                 try:
                     return await self.ask(port, api_key, fields)
@@ -302,7 +302,7 @@ class Producer(Client):
         return True
 
     async def _send_one(self) -> None:
-        values = [self.recorder.next_value() for _ in range(self.chance.randint(1, BATCH_RECORDS_MAX))]
+        values = [self.recorder.next_value() for _ in range(self.rng.randint(1, BATCH_RECORDS_MAX))]
         operations = [
             self.recorder.invoke(
                 "send",
@@ -328,7 +328,7 @@ class Producer(Client):
                 self._producer, self._sequence = (self._producer[0], self._producer[1] + 1), 0
 
     def _batch(self, values: Sequence[int]) -> bytes:
-        padding = (("padding", bytes(self.padding_bytes)),) if self.padding_bytes and self.chance.random() < PADDED_SHARE else ()
+        padding = (("padding", bytes(self.padding_bytes)),) if self.padding_bytes and self.rng.random() < PADDED_SHARE else ()
         records = [Record(index, 1_700_000_000_000, None, str(value).encode(), padding) for index, value in enumerate(values)]
         if self._producer is None:
             return encode_batch(records)
@@ -337,8 +337,8 @@ class Producer(Client):
     async def _settle(self, batch: bytes) -> tuple[str, int]:
         """Send a batch and return (outcome, offset or -1). A plain producer tries once, so that it causes no duplicates."""
         loop = asyncio.get_running_loop()
-        gives_up_early = self.idempotent and self.chance.random() < GIVE_UP_SHARE
-        deadline_s = loop.time() + (self.chance.randint(*GIVE_UP_MS) if gives_up_early else self.insist_ms) / 1000
+        gives_up_early = self.idempotent and self.rng.random() < GIVE_UP_SHARE
+        deadline_s = loop.time() + (self.rng.randint(*GIVE_UP_MS) if gives_up_early else self.insist_ms) / 1000
         maybe_happened = False
         self.error = ErrorCode.unknown_server_error
         while (left_ms := int((deadline_s - loop.time()) * 1000)) > 0:
@@ -422,7 +422,7 @@ class Consumer(Client):
             self.recorder.end(operation, "info")
             return []
         except (Gone, PeerUnreachable):
-            if self.chance.random() < 0.5:  # Sometimes retry the same node: it may lead again in a later epoch.
+            if self.rng.random() < 0.5:  # Sometimes retry the same node: it may lead again in a later epoch.
                 self.forget_leader(self.topic, self.partition)
             self.recorder.end(operation, "info")
             return []

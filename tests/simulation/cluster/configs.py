@@ -38,9 +38,9 @@ class Configurer(Client):
 
     async def run(self, *, until_s: float) -> None:
         while asyncio.get_running_loop().time() < until_s:
-            resource = self.chance.choice([(TOPIC_RESOURCE, self._topic), (BROKER_RESOURCE, ""), (BROKER_RESOURCE, str(self._node_id))])
+            resource = self.rng.choice([(TOPIC_RESOURCE, self._topic), (BROKER_RESOURCE, ""), (BROKER_RESOURCE, str(self._node_id))])
             self._next_value += 1
-            await self._alter(resource, None if self.chance.random() < 0.2 else str(self._next_value))
+            await self._alter(resource, None if self.rng.random() < 0.2 else str(self._next_value))
             await self.pause(PAUSE_MS_MAX)
 
     async def _alter(self, resource: Resource, value: str | None) -> None:
@@ -48,7 +48,7 @@ class Configurer(Client):
         config = {"name": name, "value": value, "config_operation": DELETE if value is None else SET}
         fields = {"resources": [{"resource_type": resource[0], "resource_name": resource[1], "configs": [config]}], "validate_only": False}
         own = resource == (BROKER_RESOURCE, str(self._node_id))
-        port = self._port if own else self.chance.choice(list(self._bootstrap()))
+        port = self._port if own else self.rng.choice(list(self._bootstrap()))
         try:
             # Ask one broker, once: a broker may still forward a request after its client gave up, and each value must be requested only once.
             answer = await self.ask(port, ApiKey.INCREMENTAL_ALTER_CONFIGS, fields)

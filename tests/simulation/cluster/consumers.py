@@ -43,7 +43,7 @@ class ConsumerMember(Client):
     def _crash(self) -> None:
         """Continue as a new member with another member id."""
         self._give_up(set(self._consumers))
-        self._member_id = str(uuid.UUID(int=self.chance.getrandbits(128), version=4))
+        self._member_id = str(uuid.UUID(int=self.rng.getrandbits(128), version=4))
         self._epoch = 0
 
     @property
@@ -67,7 +67,7 @@ class ConsumerMember(Client):
             if self._consumers:
                 await self.work(list(self._consumers.values()))
             await asyncio.sleep(HEARTBEAT_S)
-            what = self.chance.random()
+            what = self.rng.random()
             if what < 0.03:
                 await asyncio.sleep(1.5 * SESSION_MS / 1000)  # Long enough to be removed from the group without noticing.
                 if self._consumers:
@@ -81,7 +81,7 @@ class ConsumerMember(Client):
         """Poll and commit once."""
         for consumer in consumers:
             await consumer.poll()
-        if self.chance.random() < 0.7:
+        if self.rng.random() < 0.7:
             await self._commit()
 
     async def _heartbeat(self, port: int) -> None:

@@ -40,19 +40,19 @@ class Writer(TransactionalProducer):
     async def run(self, *, until_s: float) -> None:
         while asyncio.get_running_loop().time() < until_s:
             await self.transact(self._write)
-            if self._moves_on and self.chance.random() < 0.3:
+            if self._moves_on and self.rng.random() < 0.3:
                 self.begin_as(f"{self.process} {self.recorder.next_value()}")
             await self.pause(500)
 
     async def _write(self) -> bool:
-        for _ in range(self.chance.randint(1, 3)):
-            await self.send(ORDERS, self.chance.randrange(PARTITIONS), [{}] * self.chance.randint(1, 3))
-            what = self.chance.random()
+        for _ in range(self.rng.randint(1, 3)):
+            await self.send(ORDERS, self.rng.randrange(PARTITIONS), [{}] * self.rng.randint(1, 3))
+            what = self.rng.random()
             if what < 0.03:
                 await asyncio.sleep(1.5 * TIMEOUT_MS / 1000)
             elif what < 0.06:
                 raise Fenced("it crashed")
-        return self.chance.random() > ABORTED_SHARE
+        return self.rng.random() > ABORTED_SHARE
 
 
 class CommittedConsumer(Consumer):
@@ -80,7 +80,7 @@ class Copier(TransactionalProducer):
                     await self.send(COPIES, consumer.partition, [{"copy_of": [name, offset]} for name, offset, _ in records])
             offsets = {(consumer.topic, consumer.partition): consumer.position for consumer in consumers}
             await self.send_offsets(group, offsets, generation=generation, member_id=member_id)
-            return self.chance.random() > ABORTED_SHARE
+            return self.rng.random() > ABORTED_SHARE
 
         if before == [consumer.position for consumer in consumers]:
             return "ok"
@@ -151,10 +151,10 @@ class LoneCopier(Copier):
 class Copying:
     """All transactional clients. `client` returns the first arguments of a client, with a name of the given kind."""
 
-    def __init__(self, client: Callable[[str], tuple[Any, ...]], chance: random.Random, ledger: Ledger) -> None:
+    def __init__(self, client: Callable[[str], tuple[Any, ...]], rng: random.Random, ledger: Ledger) -> None:
         self._client = client
         self._ledger = ledger
-        self._chance = chance
+        self._rng = rng
         self._groups = dict.fromkeys(range(PARTITIONS), "copiers")
         self._copying: list[asyncio.Task[None]] = []
 
@@ -167,17 +167,17 @@ class Copying:
         self._copying = [loop.create_task(copier.run(until_s=math.inf)) for copier in self._copiers()]
         # Two of the writers share a transactional id, so that each fences the other.
         writers = [Writer(*self._client("writer"), transactional_id=f"writer {is_old}", is_old=is_old, moves_on=True) for is_old in (True, False)]
-        writers += (Writer(*self._client("rival"), transactional_id="rivals", is_old=self._chance.random() < 0.5) for _ in range(2))
+        writers += (Writer(*self._client("rival"), transactional_id="rivals", is_old=self._rng.random() < 0.5) for _ in range(2))
         plain = Producer(*self._client("plain"), topic=ORDERS, partition=0, acks=-1, idempotent=True)
         readers = [CommittedConsumer(*self._client("reader"), topic=COPIES, partition=partition) for partition in range(PARTITIONS)]
-        table = TableTransactions(*self._client("table"), ledger=self._ledger, is_old=self._chance.random() < 0.5)
+        table = TableTransactions(*self._client("table"), ledger=self._ledger, is_old=self._rng.random() < 0.5)
         auditor = Auditor(*self._client("auditor"), groups=[(group, [(ORDERS, partition)]) for partition, group in self._groups.items()])
         await asyncio.gather(*(client.run(until_s=until_s) for client in (*writers, plain, *readers, table, auditor)))
 
     def _copiers(self) -> Iterator[ClassicCopier | ConsumerCopier | LoneCopier]:
-        is_classic = self._chance.random() < 0.5
+        is_classic = self._rng.random() < 0.5
         for number in range(2):
-            producer = Copier(*self._client("copier"), transactional_id=f"copier {number}", is_old=self._chance.random() < 0.5)
+            producer = Copier(*self._client("copier"), transactional_id=f"copier {number}", is_old=self._rng.random() < 0.5)
             if is_classic:
                 yield ClassicCopier(*self._client("copying"), group="copiers", topic=ORDERS, partitions=PARTITIONS - 1, producer=producer)
             else:
@@ -186,7 +186,7 @@ class Copying:
             partition = PARTITIONS - 1
             self._groups[partition] = "lone copiers"
             for _ in range(2):
-                is_old = self._chance.random() < 0.5
+                is_old = self._rng.random() < 0.5
                 yield LoneCopier(*self._client("lone"), transactional_id="lone", is_old=is_old, group="lone copiers", partition=partition)
 
     async def finish(self) -> None:

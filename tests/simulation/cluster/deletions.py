@@ -228,13 +228,13 @@ class Deleter(Client):
             await self._delete(self._choose())
 
     def _choose(self) -> int:
-        mark, chance = self.oracle.mark(TOPIC, 0), self.chance.random()
-        if chance < 0.1:
+        mark, draw = self.oracle.mark(TOPIC, 0), self.rng.random()
+        if draw < 0.1:
             return HIGH_WATERMARK
-        if chance < 0.3:
-            return mark + self.chance.randint(1, 3)
+        if draw < 0.3:
+            return mark + self.rng.randint(1, 3)
         start = min(self._starts.highest(), mark)
-        return start + int((mark - start) * self.chance.random() ** 2)  # Keeps most records, so that there is something to read.
+        return start + int((mark - start) * self.rng.random() ** 2)  # Keeps most records, so that there is something to read.
 
     async def _delete(self, offset: int) -> bool:
         """Send one request. True if it was acknowledged."""
@@ -283,8 +283,8 @@ class TrimmedReader(Consumer):
                 self._seek(await self._first_offset())
             except (Gone, PeerUnreachable):
                 self.forget_leader(TOPIC, 0)
-        elif self.chance.random() < 0.1:
-            self._seek(max(0, self._starts.highest() - self.chance.randint(1, BACK_MAX)))
+        elif self.rng.random() < 0.1:
+            self._seek(max(0, self._starts.highest() - self.rng.randint(1, BACK_MAX)))
 
     def _seek(self, offset: int) -> None:
         self.recorder.end(self.recorder.invoke("reposition", self.process, offset=offset), "ok")

@@ -19,16 +19,16 @@ PAUSE_S_MAX: Final = 1.5
 class DirectoryMover:
     """Asks a node at random to move one of its replicas to its other disk."""
 
-    def __init__(self, cluster: FragileCluster, chance: random.Random) -> None:
+    def __init__(self, cluster: FragileCluster, rng: random.Random) -> None:
         self._cluster = cluster
-        self._chance = chance
+        self._rng = rng
 
     async def run(self, *, until_s: float) -> None:
         while asyncio.get_running_loop().time() < until_s:
-            await asyncio.sleep(self._chance.uniform(0, PAUSE_S_MAX))
+            await asyncio.sleep(self._rng.uniform(0, PAUSE_S_MAX))
             ready = [node_id for node_id in self._cluster.node_ids if self._cluster.is_ready(node_id)]
             if ready:
-                self._move_one(self._chance.choice(ready))
+                self._move_one(self._rng.choice(ready))
 
     def _move_one(self, node_id: int) -> None:
         node = self._cluster.nodes[node_id]
@@ -37,7 +37,7 @@ class DirectoryMover:
         names = sorted(name for name in node.logs.logs if name.topic != RARE)
         if not names:
             return
-        name = self._chance.choice(names)
+        name = self._rng.choice(names)
         target = next(directory for directory in node.logs.directories if directory is not node.logs.directory_of(name))
         context = contextvars.copy_context()  # The move is work of the node: it stops when the node is killed.
         context.run(OWNER.set, self._cluster._owner(node_id))

@@ -66,33 +66,33 @@ def marked(files: MemoryFiles) -> Log:
 
 def run_marks(seed: int) -> int:
     """Append, cut, mark, damage and crash. Return how many starts have used a mark. Raises WrongMark."""
-    chance, files = random.Random(seed), MemoryFiles()
+    rng, files = random.Random(seed), MemoryFiles()
     log, resumed, epoch = marked(files), 0, 0
     for step in range(2, 150):
-        action, epoch = chance.random(), epoch + (step % 10 == 0)
+        action, epoch = rng.random(), epoch + (step % 10 == 0)
         if action < 0.45:
-            append(log, batch(*[b"v"] * chance.randint(1, 9), timestamp_ms=T0 + chance.randint(0, 10 * step)), epoch=epoch)
+            append(log, batch(*[b"v"] * rng.randint(1, 9), timestamp_ms=T0 + rng.randint(0, 10 * step)), epoch=epoch)
         elif action < 0.6:
             abort(log, step, epoch=epoch)
         elif action < 0.75:
             run(log.flush_and_mark())
         elif action < 0.8:
-            log.truncate_to(max(log.log_end_offset - chance.randint(1, 12), 0))
+            log.truncate_to(max(log.log_end_offset - rng.randint(1, 12), 0))
             run(log.flush())
         elif action < 0.85:
             epoch += 1
-            _replace_marked(log, chance, epoch=epoch, timestamp_ms=T0 + 10 * step)
+            _replace_marked(log, rng, epoch=epoch, timestamp_ms=T0 + 10 * step)
         else:
             log.abandon()
-            if chance.random() < 0.7:
-                files.crash(chance)
-            _damage(files, chance)
+            if rng.random() < 0.7:
+                files.crash(rng)
+            _damage(files, rng)
             log = compared(files, log.flusher.recovery_point)
             resumed += log.segments.active.marked_bytes > 0
     return resumed
 
 
-def _replace_marked(log: Log, chance: random.Random, *, epoch: int, timestamp_ms: int) -> None:
+def _replace_marked(log: Log, rng: random.Random, *, epoch: int, timestamp_ms: int) -> None:
     """The leader of the next epoch has two other batches of the same sizes below the mark. The last one may have the same records."""
     start_offset = log.log_end_offset
     append(log, batch(timestamp_ms=timestamp_ms), epoch=epoch - 1)
@@ -100,12 +100,12 @@ def _replace_marked(log: Log, chance: random.Random, *, epoch: int, timestamp_ms
     run(log.flush_and_mark())
     log.truncate_to(start_offset)
     append(log, batch(), epoch=epoch)
-    append(log, batch(chance.choice((b"value", b"other"))), epoch=epoch)
+    append(log, batch(rng.choice((b"value", b"other"))), epoch=epoch)
     run(log.flush())
 
 
-def _damage(files: MemoryFiles, chance: random.Random) -> None:
-    kind, content = chance.random(), files.read(MARK) if files.exists(MARK) else b""
+def _damage(files: MemoryFiles, rng: random.Random) -> None:
+    kind, content = rng.random(), files.read(MARK) if files.exists(MARK) else b""
     if kind < 0.1 and (mark := flush_marks.parse(content)) is not None:  # The mark has a field of another one.
         files.replace(MARK, mark._replace(max_timestamp_ms=0).format()[:-4] + content[-4:])
     elif kind < 0.2:  # An earlier release has recovered the segment, and was killed before it wrote the indexes again.

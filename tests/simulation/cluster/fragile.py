@@ -110,8 +110,8 @@ class FragileCluster(SimulatedCluster):
         self.loop.set_exception_handler(self._on_exception)
 
     def _windows_disk(self, node_id: int) -> WindowsMounts:
-        chance = random.Random(f"{self.seed} scanner {node_id}")
-        return WindowsMounts(chance=chance, now_s=self.loop.time, on_wait=partial(self._waited, node_id), wall_ms=self.clocks[node_id].wall_ms)
+        rng = random.Random(f"{self.seed} scanner {node_id}")
+        return WindowsMounts(rng=rng, now_s=self.loop.time, on_wait=partial(self._waited, node_id), wall_ms=self.clocks[node_id].wall_ms)
 
     def _waited(self, node_id: int, operation: str, path: str) -> None:
         """A node may block while it starts, and where Raft must have written before it speaks."""

@@ -138,9 +138,9 @@ class LoneConsumer(Consumer):
         self.group = group
 
     async def after_poll(self) -> None:
-        if self.chance.random() < 0.2:
+        if self.rng.random() < 0.2:
             await commit_offsets(self, self.group, {(self.topic, self.partition): self.position})
-        if self.chance.random() < 0.1:
+        if self.rng.random() < 0.1:
             await read_offsets(self, self.group, [(self.topic, self.partition)])
 
 
@@ -153,7 +153,7 @@ class Auditor(Client):
 
     async def run(self, *, until_s: float) -> None:
         while asyncio.get_running_loop().time() < until_s:
-            await read_offsets(self, *self.chance.choice(self._groups))
+            await read_offsets(self, *self.rng.choice(self._groups))
             await self.pause(500)
 
 
@@ -184,7 +184,7 @@ class Member(Client):
             except (Gone, PeerUnreachable, Rejoin):
                 self.coordinators.pop(self.group, None)
                 await self.pause()
-            if self.chance.random() < 0.1:
+            if self.rng.random() < 0.1:
                 self._member_id = ""  # It crashed: continue as a new member.
 
     async def _join(self, port: int) -> list[int]:
@@ -239,14 +239,14 @@ class Member(Client):
             if consumers:
                 await self.work(consumers)
             await asyncio.sleep(HEARTBEAT_S)
-            if self.chance.random() < 0.03:
+            if self.rng.random() < 0.03:
                 await asyncio.sleep(1.5 * SESSION_MS / 1000)  # Long enough to be removed from the group without noticing.
                 continue
             fields = {"group_id": self.group, "generation_id": self._generation, "member_id": self._member_id}
             beat = await self.ask(port, ApiKey.HEARTBEAT, fields)
             if beat.error_code != ErrorCode.none:
                 self._refused(beat.error_code)
-            if self.chance.random() < 0.03:
+            if self.rng.random() < 0.03:
                 await self.ask(port, ApiKey.LEAVE_GROUP, {"group_id": self.group, "member_id": self._member_id})
                 self._member_id = ""
                 raise Rejoin("it left")
@@ -255,7 +255,7 @@ class Member(Client):
         """Poll and commit once. Raises Rejoin."""
         for consumer in consumers:
             await consumer.poll()
-        if self.chance.random() < 0.7:
+        if self.rng.random() < 0.7:
             positions = {(self.topic, consumer.partition): consumer.position for consumer in consumers}
             code = await commit_offsets(self, self.group, positions, generation=self._generation, member_id=self._member_id)
             if code in NOT_COMMITTED:

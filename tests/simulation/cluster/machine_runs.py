@@ -25,10 +25,10 @@ ALONE_S: Final = 2.0  # The run keeps all in-sync replicas of a partition on one
 
 def run_machines(seed: int) -> Outcome:
     """Let each machine fail once. Nodes 1 and 4 are on the first one, and so on."""
-    chance = random.Random(f"{seed} machines")
+    rng = random.Random(f"{seed} machines")
     faults = tuple(
-        Fault(1 + turn * FAULT_EVERY_S + chance.random(), chance.choice(("kill", "power loss")), DOWN_S, (first, first + MACHINES))
-        for turn, first in enumerate(chance.sample(range(1, MACHINES + 1), MACHINES))
+        Fault(1 + turn * FAULT_EVERY_S + rng.random(), rng.choice(("kill", "power loss")), DOWN_S, (first, first + MACHINES))
+        for turn, first in enumerate(rng.sample(range(1, MACHINES + 1), MACHINES))
     )
     plan = Plan(seed, MACHINES * FAULT_EVERY_S, faults, nodes=2 * MACHINES, voters=MACHINES, drifts=(), min_isr=2, machines=MACHINES)
     return virtual_time.run(MachineRun(plan).run())

@@ -30,7 +30,7 @@ from raftlog.core.coordinators.groups.consumer.reconciliation import Reconciliat
 from raftlog.core.coordinators.shard import LATER
 from raftlog.core.decision import Decision
 from raftlog.core.log.producers import ProducerStates
-from raftlog.core.log.unknown_producers import Newcomers
+from raftlog.core.log.unknown_producers import UnknownProducers
 from raftlog.core.metadata import records as r
 from raftlog.core.metadata import replay
 from raftlog.core.metadata.configs import BrokerConfigs
@@ -67,7 +67,7 @@ from tests.simulation.cluster import (
     windows_mutants,  # noqa: F401 - registers its own bugs
 )
 from tests.simulation.cluster.archive import mutants as tiering_mutants  # noqa: F401 - registers its own bugs
-from tests.simulation.cluster.archive import run as tiering
+from tests.simulation.cluster.archive import run as archive_run
 from tests.simulation.cluster.damage import mutants as damage_mutants  # noqa: F401 - registers its own bugs
 from tests.simulation.cluster.flush_mark_runs import WrongMark, run_marks
 from tests.simulation.cluster.machine_runs import run_machines
@@ -125,7 +125,7 @@ def hunt(planted: Mutant, *, first: int = 1, seeds_max: int = SEEDS_MAX, faults_
 
 def _run(planted: Mutant, seed: int, faults_until_s: float) -> Outcome:
     if planted.needs_tiering:
-        return tiering.simulate(seed, faults_until_s=faults_until_s, damage=False)
+        return archive_run.simulate(seed, faults_until_s=faults_until_s, damage=False)
     if planted.own_run is not None:
         return planted.own_run(seed)
     if planted.needs_machines:
@@ -311,16 +311,16 @@ def deduplicated_without_the_epoch() -> Any:
 
 @mutant("a new leader refuses producers that were forgotten, as if their first batches had been lost")
 def forgotten_producers_refused() -> Any:
-    def wrong(self: Newcomers, producer_id: int, epoch: int, first_sequence: int, expected: int = 0) -> None:
+    def wrong(self: UnknownProducers, producer_id: int, epoch: int, first_sequence: int, expected: int = 0) -> None:
         if first_sequence > 0:
             raise OutOfOrderSequenceNumber(f"producer {producer_id} begins with sequence {first_sequence}, not 0")
 
-    return mock.patch.object(Newcomers, "check", wrong)
+    return mock.patch.object(UnknownProducers, "check", wrong)
 
 
 @mutant("a new leader accepts a later batch of a producer before those that were lost with the old leader", needs_isolation=True)
 def lost_first_batches_overtaken() -> Any:
-    return mock.patch.object(Newcomers, "check", lambda *_: None)
+    return mock.patch.object(UnknownProducers, "check", lambda *_: None)
 
 
 @mutant("late batches of an earlier producer epoch are accepted")

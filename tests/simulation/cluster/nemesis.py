@@ -322,7 +322,7 @@ class Nemesis(nemesis.Nemesis):
         """Let all requests meet a fault, or some. It ends an earlier fault, and its end ends a later one."""
         self._begin(fault)
         kind = STORE_FAULTS[fault.kind]
-        self._cluster.store.set_fault(kind, chance=1.0 if kind is StoreFault.EMPTY else min(1.0, 0.1 + 1.5 * fault.measure))
+        self._cluster.store.set_fault(kind, probability=1.0 if kind is StoreFault.EMPTY else min(1.0, 0.1 + 1.5 * fault.measure))
         await asyncio.sleep(fault.for_s)
         self._cluster.store.set_fault(None)
 

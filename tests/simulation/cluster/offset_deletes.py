@@ -45,15 +45,15 @@ class OffsetEraser(Client):
                 self.coordinators.pop(self._name(index), None)
 
     async def _turn(self, index: int) -> None:
-        chance = self.chance
-        places = self._places if chance.random() < 0.3 else [chance.choice(self._places)]
-        match chance.choices(("commit", "delete", "read"), (4, 4, 3))[0]:
+        rng = self.rng
+        places = self._places if rng.random() < 0.3 else [rng.choice(self._places)]
+        match rng.choices(("commit", "delete", "read"), (4, 4, 3))[0]:
             case "commit":
                 await self._commit(index, places)
             case "delete":
                 await self._delete(index, places)
             case _:
-                await self._read(chance.randint(max(0, index - 3), index))
+                await self._read(rng.randint(max(0, index - 3), index))
 
     async def _commit(self, index: int, places: list[Partition]) -> None:
         await coordinator_of(self, self._name(index))

@@ -55,7 +55,7 @@ def resigned_follower_remembered() -> Any:
 
 @mutant("a broker does not fetch again when its disk is back", own_run=HungDiskRun.of_seed)
 def hung_for_ever() -> Any:
-    return around(hung_disks.DiskWatch, "_report", lambda right, self, hang: right(self, hang or self.hang))
+    return around(hung_disks.HungDiskWatch, "_report", lambda right, self, hang: right(self, hang or self.hang))
 
 
 @mutant("one long sync counts as a hang", own_run=SlowDiskRun.of_seed)

@@ -50,7 +50,7 @@ class PausingProducer(Producer):
 
     async def _send_one(self) -> None:
         """Send one series until all of it is acknowledged. Only what was sent once may be forgotten: a late copy would be taken for new."""
-        left = [self._invoke() for _ in range(self.chance.choice(SERIES))]
+        left = [self._invoke() for _ in range(self.rng.choice(SERIES))]
         tries = 0
         while left:
             left = self._settle_all(left, await self._send_all(left))
@@ -115,7 +115,7 @@ class PausingProducer(Producer):
 
     async def _be_forgotten(self) -> None:
         """Pause until no running node remembers this producer. Its records may be deleted, too."""
-        if self._may_delete and self.chance.random() < 0.5:
+        if self._may_delete and self.rng.random() < 0.5:
             topics = [{"name": TOPIC, "partitions": [{"partition_index": self.partition, "offset": self._next_offset}]}]
             name = TopicPartition(TOPIC, self.partition)
             requested = self._cluster.requested_starts

@@ -71,9 +71,9 @@ class Owner(Client):
     async def run(self, *, until_s: float) -> None:
         while asyncio.get_running_loop().time() < until_s:
             await self.pause(CHANGE_PAUSE_MS_MAX)
-            right = self.chance.choice(RIGHTS)
+            right = self.rng.choice(RIGHTS)
             try:
-                if self.chance.random() < 0.5:
+                if self.rng.random() < 0.5:
                     await self.ask_anyone(ApiKey.CREATE_ACLS, {"creations": [_acl(right)]})
                 else:
                     await self._revoke(right)
@@ -105,7 +105,7 @@ class Guest(Client):
         while asyncio.get_running_loop().time() < until_s:
             await self.pause()
             try:
-                await self.chance.choice((self._write, self._read, self._look))(self.chance.choice(self._bootstrap()))
+                await self.rng.choice((self._write, self._read, self._look))(self.rng.choice(self._bootstrap()))
             except PeerUnreachable:
                 continue
 

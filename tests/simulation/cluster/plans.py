@@ -85,11 +85,11 @@ class Plan(schedule.Plan):
 
 def plan(seed: int, *, until_s: float = FAULTS_UNTIL_S, windows: bool = False) -> Plan:
     """Return the plan for a seed."""
-    chance = random.Random(seed * 7919 + 17)
-    nodes, voters = chance.choice(SHAPES)
+    rng = random.Random(seed * 7919 + 17)
+    nodes, voters = rng.choice(SHAPES)
     names = list(range(1, nodes + 1))
-    drifts = tuple(chance.uniform(-DRIFT_MAX, DRIFT_MAX) for _ in names) if chance.random() < 0.5 else (0.0,) * nodes
-    faults = draw_faults(chance, KINDS, names, until_s=until_s)
+    drifts = tuple(rng.uniform(-DRIFT_MAX, DRIFT_MAX) for _ in names) if rng.random() < 0.5 else (0.0,) * nodes
+    faults = draw_faults(rng, KINDS, names, until_s=until_s)
     # Separate random sources, so that the faults of a seed do not depend on these choices.
     moves = random.Random(f"{seed} moves").random() < MOVES_SHARE
     transactions = random.Random(f"{seed} transactions").random() < TRANSACTIONS_SHARE
@@ -108,23 +108,23 @@ def plan(seed: int, *, until_s: float = FAULTS_UNTIL_S, windows: bool = False) -
 
 def with_wrong_clock(drawn: Plan) -> Plan:
     """Return the plan with one node whose clock is far ahead or behind at times, from a start or later."""
-    chance = random.Random(f"{drawn.seed} wrong times")
-    node_id = chance.randint(1, drawn.nodes)
+    rng = random.Random(f"{drawn.seed} wrong times")
+    node_id = rng.randint(1, drawn.nodes)
     faults = list(drawn.faults)
     for begin_s in range(1, int(drawn.until_s) - 5, int(WRONG_CLOCK_EVERY_S)):
-        kind = chance.choice(("wrong clock", "wrong clock at a start"))
-        at_s = round(begin_s + chance.uniform(0, 3), 3)
-        for_s = round(chance.uniform(2, 7), 3)
-        faults.append(Fault(at_s, kind, for_s, (node_id,), round(chance.random(), 6)))
+        kind = rng.choice(("wrong clock", "wrong clock at a start"))
+        at_s = round(begin_s + rng.uniform(0, 3), 3)
+        for_s = round(rng.uniform(2, 7), 3)
+        faults.append(Fault(at_s, kind, for_s, (node_id,), round(rng.random(), 6)))
     return replace(drawn, faults=tuple(sorted(faults, key=lambda fault: fault.at_s)))
 
 
 def with_disks(drawn: Plan) -> Plan:
     """Return the plan with two log directories on each node. Now and then one of them fails."""
-    chance = random.Random(f"{drawn.seed} failing disks")
-    starts = [at_s + chance.uniform(0, DISKS_FAIL_EVERY_S / 2) for at_s in range(2, int(drawn.until_s) - 5, int(DISKS_FAIL_EVERY_S))]
+    rng = random.Random(f"{drawn.seed} failing disks")
+    starts = [at_s + rng.uniform(0, DISKS_FAIL_EVERY_S / 2) for at_s in range(2, int(drawn.until_s) - 5, int(DISKS_FAIL_EVERY_S))]
     failing = [
-        Fault(round(at_s, 3), "one disk fails", round(chance.uniform(1, 6), 3), (chance.randint(1, drawn.nodes),), round(chance.random(), 6))
+        Fault(round(at_s, 3), "one disk fails", round(rng.uniform(1, 6), 3), (rng.randint(1, drawn.nodes),), round(rng.random(), 6))
         for at_s in starts
     ]
     return replace(drawn, disks=True, faults=tuple(sorted((*drawn.faults, *failing), key=lambda fault: fault.at_s)))
@@ -132,12 +132,12 @@ def with_disks(drawn: Plan) -> Plan:
 
 def with_hung_disks(drawn: Plan) -> Plan:
     """Return the plan with a disk that hangs until its broker resigns, and with another hang that may be short."""
-    chance = random.Random(f"{drawn.seed} hung disks")
+    rng = random.Random(f"{drawn.seed} hung disks")
     hangs = []
     for shortest_s in (HANG_S_MAX * 0.6, 1.0):
-        for_s = chance.uniform(shortest_s, HANG_S_MAX)
-        at_s = chance.uniform(0, drawn.until_s - for_s)
-        hangs.append(Fault(round(at_s, 3), "disk hangs", round(for_s, 3), (chance.randint(1, drawn.nodes),)))
+        for_s = rng.uniform(shortest_s, HANG_S_MAX)
+        at_s = rng.uniform(0, drawn.until_s - for_s)
+        hangs.append(Fault(round(at_s, 3), "disk hangs", round(for_s, 3), (rng.randint(1, drawn.nodes),)))
     return replace(drawn, faults=tuple(sorted((*drawn.faults, *hangs), key=lambda fault: fault.at_s)))
 
 

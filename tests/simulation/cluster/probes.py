@@ -21,10 +21,10 @@ ALTER_PARTITION_VERSION: Final = 3
 class AlterPartitionProbe:
     """Sends AlterPartition for a leader with its present ISR but one outdated epoch. The controller must refuse it."""
 
-    def __init__(self, cluster: FragileCluster, recorder: Recorder, chance: random.Random) -> None:
+    def __init__(self, cluster: FragileCluster, recorder: Recorder, rng: random.Random) -> None:
         self._cluster = cluster
         self._recorder = recorder
-        self._chance = chance
+        self._rng = rng
 
     async def run(self, *, until_s: float) -> None:
         loop = asyncio.get_running_loop()
@@ -44,8 +44,8 @@ class AlterPartitionProbe:
         ]
         if not led:
             return
-        topic_id, number, partition = self._chance.choice(led)
-        stale = self._chance.choice(("partition epoch", "leader epoch", "broker epoch"))
+        topic_id, number, partition = self._rng.choice(led)
+        stale = self._rng.choice(("partition epoch", "leader epoch", "broker epoch"))
         followers = [member for member in partition.isr if member != partition.leader]
         if (stale == "leader epoch" and partition.leader_epoch == 0) or (stale == "broker epoch" and not followers):
             return

@@ -33,7 +33,7 @@ class RackAwareConsumer(Consumer):
 
     async def fetch(self) -> tuple[int, list[tuple[str, int, int]]]:
         """Fetch as Consumer.fetch. The high watermark is the highest that any replica has returned."""
-        if self.chance.random() < BACK_TO_LEADER:
+        if self.rng.random() < BACK_TO_LEADER:
             self._preferred = NO_REPLICA
         leader_port = await self.leader_port(self.topic, self.partition)
         port = self.port_of(self._preferred) or leader_port

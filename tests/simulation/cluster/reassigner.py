@@ -29,19 +29,19 @@ class Reassigner:
         self._cluster = cluster
         self._moves = moves
         self._admin = Admin(*args)
-        self._chance = self._admin.chance
+        self._rng = self._admin.rng
         self._partitions = partitions
 
     async def run(self, *, until_s: float) -> None:
         loop = asyncio.get_running_loop()
         while loop.time() < until_s:
-            await asyncio.sleep(self._chance.uniform(0, PAUSE_S_MAX))
-            name = self._chance.choice(self._partitions)
+            await asyncio.sleep(self._rng.uniform(0, PAUSE_S_MAX))
+            name = self._rng.choice(self._partitions)
             with contextlib.suppress(Gone):
-                await self._ask(name, None if self._chance.random() < CANCEL_SHARE else self._target())
+                await self._ask(name, None if self._rng.random() < CANCEL_SHARE else self._target())
 
     def _target(self) -> tuple[int, ...]:
-        return tuple(self._chance.sample(self._cluster.node_ids, self._chance.randint(self.replicas_min, REPLICAS_MAX)))
+        return tuple(self._rng.sample(self._cluster.node_ids, self._rng.randint(self.replicas_min, REPLICAS_MAX)))
 
     async def _ask(self, name: TopicPartition, target: tuple[int, ...] | None) -> ErrorCode:
         if target is not None:

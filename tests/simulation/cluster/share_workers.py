@@ -137,14 +137,14 @@ class Worker(Client):
 
     async def work(self) -> None:
         """Fetch once, and decide about some of the jobs."""
-        if not self.is_careful and self.chance.random() < 0.1:
+        if not self.is_careful and self.rng.random() < 0.1:
             self._leave()  # It crashes, or goes to another partition.
-            self._partition = self.chance.randrange(PARTITIONS)
+            self._partition = self.rng.randrange(PARTITIONS)
         try:
             session = await self._open()
-            batches = self._decide() if session.epoch and self.chance.random() < 0.5 else {}
+            batches = self._decide() if session.epoch and self.rng.random() < 0.5 else {}
             await self._fetch(session, batches)
-            if self._held and self.chance.random() < 0.8:
+            if self._held and self.rng.random() < 0.8:
                 await self._acknowledge(session, self._decide())
         except (Gone, PeerUnreachable):
             self._leave()
@@ -162,13 +162,13 @@ class Worker(Client):
         connection = await self.connection(port)
         if self._session is None or self._session.connection is not connection:
             self._held.clear()
-            self._session = Session(connection, port, str(uuid.UUID(int=self.chance.getrandbits(128), version=4)))
+            self._session = Session(connection, port, str(uuid.UUID(int=self.rng.getrandbits(128), version=4)))
         return self._session
 
     def _decide(self) -> dict[Job, int]:
         """Return what to say of the jobs that the worker has. It forgets some, whose lock ends then."""
         kinds = (ACCEPT,) if self.is_careful else (ACCEPT, ACCEPT, ACCEPT, RELEASE, REJECT, RENEW, 0)
-        chosen = {job: self.chance.choice(kinds) for job in self._held}
+        chosen = {job: self.rng.choice(kinds) for job in self._held}
         return {job: kind for job, kind in chosen.items() if kind}
 
     async def _fetch(self, session: Session, decided: dict[Job, int]) -> None:
@@ -179,9 +179,9 @@ class Worker(Client):
             "max_wait": 200,
             "min_bytes": 1,
             "max_bytes": 1 << 20,
-            "max_records": self.chance.randint(1, 10),
+            "max_records": self.rng.randint(1, 10),
             "batch_size": 10,
-            "share_acquire_mode": self.chance.randint(0, 1),
+            "share_acquire_mode": self.rng.randint(0, 1),
             "forgotten_topics_data": [],
         }
         leader = (session.port, self.oracle.epoch_at(session.port, TOPIC, self._partition))

@@ -329,8 +329,8 @@ class Run:
     def _client(self, kind: str) -> tuple[str, Any, Any, Recorder, random.Random, _Oracle, Tempo]:
         self._client_count += 1
         name = f"{kind}{self._client_count}"
-        chance = random.Random(f"{self._plan.seed} {name}")
-        return name, self._cluster.network.view(name), self._cluster.bootstrap_ports, self._recorder, chance, self._oracle, self._tempo
+        rng = random.Random(f"{self._plan.seed} {name}")
+        return name, self._cluster.network.view(name), self._cluster.bootstrap_ports, self._recorder, rng, self._oracle, self._tempo
 
 
 class _Oracle:

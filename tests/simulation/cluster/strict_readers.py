@@ -40,7 +40,7 @@ class StrictReader(Consumer):
 
     def start_again(self) -> None:
         self.position = 0
-        self.isolation_level = self.chance.randrange(2)
+        self.isolation_level = self.rng.randrange(2)
 
     async def _step(self) -> bool:
         """Fetch once. Return whether the end is reached."""

@@ -28,8 +28,8 @@ CONFIGS: Final = {
     "delete.retention.ms": "600000",  # Longer than any read, so that no reader misses a tombstone.
 }
 KEYS: Final = 6
-TOMBSTONE_CHANCE: Final = 0.15
-NEW_PRODUCER_CHANCE: Final = 0.05
+TOMBSTONE_PROBABILITY: Final = 0.15
+NEW_PRODUCER_PROBABILITY: Final = 0.05
 
 
 @dataclass(slots=True)
@@ -68,10 +68,10 @@ class TableWriter(Producer):
         self.ledger = ledger
 
     async def _send_one(self) -> None:
-        chance, ledger = self.chance, self.ledger
+        rng, ledger = self.rng, self.ledger
         pairs = []
-        for key in chance.sample(range(KEYS), chance.randint(1, 3)):
-            value = None if chance.random() < TOMBSTONE_CHANCE else str(self.recorder.next_value()).encode()
+        for key in rng.sample(range(KEYS), rng.randint(1, 3)):
+            value = None if rng.random() < TOMBSTONE_PROBABILITY else str(self.recorder.next_value()).encode()
             pairs.append((b"key-%d" % key, value))
         for key, value in pairs:
             ledger.uncertain.setdefault(key, set()).add(value)
@@ -83,14 +83,14 @@ class TableWriter(Producer):
             producer_id=producer_id,
             producer_epoch=epoch,
             base_sequence=self._sequence,
-            compression=chance.choice((Compression.NONE, Compression.ZSTD)),
+            compression=rng.choice((Compression.NONE, Compression.ZSTD)),
         )
         outcome, offset = await self._settle(batch)
         if outcome != "ok":
             self._producer = None
             return
         self._sequence += len(records)
-        if chance.random() < NEW_PRODUCER_CHANCE:
+        if rng.random() < NEW_PRODUCER_PROBABILITY:
             self._producer = None  # Continue as a new producer. The broker must remember the old one after compaction.
         for index, (key, value) in enumerate(pairs):
             ledger.acknowledged[key] = (offset + index, value)
@@ -115,12 +115,12 @@ class TableTransactions(TransactionalProducer):
             await self.pause(500)
 
     async def _write(self) -> bool:
-        for key in self.chance.sample([b"transaction-%d" % number for number in range(KEYS)], 3):
-            value = None if self.chance.random() < TOMBSTONE_CHANCE else str(self.recorder.next_value()).encode()
+        for key in self.rng.sample([b"transaction-%d" % number for number in range(KEYS)], 3):
+            value = None if self.rng.random() < TOMBSTONE_PROBABILITY else str(self.recorder.next_value()).encode()
             self.ledger.uncertain.setdefault(key, set()).add(value)
             self._written[key] = (-1, value)
             self._written[key] = (await self.write(TOPIC, 0, [(key, value)]), value)
-        return self.chance.random() > ABORTED_SHARE
+        return self.rng.random() > ABORTED_SHARE
 
 
 class TableNoise(Producer):
@@ -130,7 +130,7 @@ class TableNoise(Producer):
         super().__init__(*args, topic=TOPIC, partition=0, acks=1, idempotent=False)
 
     async def _send_one(self) -> None:
-        keys = self.chance.sample((b"noise-0", b"noise-1", b"noise-2"), 2)
+        keys = self.rng.sample((b"noise-0", b"noise-1", b"noise-2"), 2)
         await self._settle(encode_batch([Record(index, 1_700_000_000_000, key, bytes(40), ()) for index, key in enumerate(keys)]))
 
 
@@ -194,7 +194,7 @@ class TableReader(Client):
             "partition": 0,
             "current_leader_epoch": self.leader_epoch(TOPIC, 0),
             "fetch_offset": position,
-            "partition_max_bytes": self.chance.choice((100, 1 << 20)),
+            "partition_max_bytes": self.rng.choice((100, 1 << 20)),
         }
         fields = {"replica_id": -1, "max_wait": 100, "min_bytes": 1, "max_bytes": 1 << 22, "isolation_level": 1}
         found = await self.ask_for_records(port, {**fields, "topics": [{"topic": TOPIC, "partitions": [target]}]})

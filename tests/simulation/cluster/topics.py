@@ -30,7 +30,7 @@ class TopicChurn:
 
     async def run(self, *, until_s: float) -> None:
         loop = asyncio.get_running_loop()
-        chance = self._admin.chance
+        rng = self._admin.rng
         while loop.time() < until_s:
             self._count += 1
             topic_id = await self._admin.create_topic(TOPIC, partitions=1, replicas=3, configs={"min.insync.replicas": "2"})
@@ -39,8 +39,8 @@ class TopicChurn:
             producer = Producer(*args, topic=TOPIC, partition=0, acks=-1, idempotent=True, name=self.name)
             producer.topic_id = topic_id
             producer.insist_ms = 4_000
-            await producer.run(until_s=min(until_s, loop.time() + chance.uniform(0.5, LIFE_S_MAX)))
-            if loop.time() < until_s and chance.random() < 0.8:
+            await producer.run(until_s=min(until_s, loop.time() + rng.uniform(0.5, LIFE_S_MAX)))
+            if loop.time() < until_s and rng.random() < 0.8:
                 self.name = ""
                 await self._admin.delete_topic(topic_id)
             else:

@@ -23,7 +23,7 @@ from raftlog.core.coordinators.transactions import shard as shards
 from raftlog.core.coordinators.transactions.records import TransactionRecord
 from raftlog.core.coordinators.transactions.shard import TransactionShard
 from raftlog.core.coordinators.transactions.transaction import State, Transaction
-from raftlog.core.log.compaction import Survival, TransactionTracker
+from raftlog.core.log.compaction import CompactionFilter, TransactionTracker
 from raftlog.core.log.producers import ProducerStates
 from raftlog.core.log.transactions import OpenTransactions
 from raftlog.errors import ApiError, ErrorCode
@@ -189,12 +189,12 @@ def compaction_takes_markers() -> Any:
     def end(right: Any, self: TransactionTracker, header: Any) -> Any:
         return False, right(self, header)[1]
 
-    def without_marker(self: Survival, header: Any, batch: Any, *, is_last_of_producer: bool, must_stay: bool) -> Any:
+    def without_marker(self: CompactionFilter, header: Any, batch: Any, *, is_last_of_producer: bool, must_stay: bool) -> Any:
         return without_records(header) if must_stay else None
 
     stack = contextlib.ExitStack()
     stack.enter_context(around(TransactionTracker, "end", end))
-    stack.enter_context(mock.patch.object(Survival, "_unneeded_marker", without_marker))
+    stack.enter_context(mock.patch.object(CompactionFilter, "_unneeded_marker", without_marker))
     return stack
 
 

@@ -227,7 +227,7 @@ class TransactionalProducer(Client):
             result = answer.responses[0].partition_responses[0]
             return result.error_code, result
 
-        if self.chance.random() < HELD_SHARE:
+        if self.rng.random() < HELD_SHARE:
             self._unsure += 1
             self._held.append(asyncio.ensure_future(self._deliver_late(ask)))
             raise Aborted("the network holds the write back")
@@ -235,7 +235,7 @@ class TransactionalProducer(Client):
 
     async def _deliver_late(self, ask: Callable[[], Awaitable[object]]) -> None:
         """Deliver a write that the client has given up. Meanwhile it has probably aborted the transaction."""
-        await asyncio.sleep(self.chance.random())
+        await asyncio.sleep(self.rng.random())
         with contextlib.suppress(Gone, PeerUnreachable):
             await ask()
 
@@ -278,8 +278,8 @@ class TransactionalProducer(Client):
     async def _insist(self, api_key: ApiKey, ask: Callable[[], Awaitable[tuple[int, Fields]]], *, forget: Callable[[], object]) -> Fields:
         """Repeat a request until it succeeds. `ask` returns the error code and the answer. Raises Aborted, also after a while, and Fenced."""
         loop = asyncio.get_running_loop()
-        gives_up_early = self.chance.random() < (GIVE_UP_SHARE_OF_WRITES if api_key == ApiKey.PRODUCE else GIVE_UP_SHARE)
-        deadline_s = loop.time() + (self.chance.randint(*GIVE_UP_MS) if gives_up_early else INSIST_MS) / 1000
+        gives_up_early = self.rng.random() < (GIVE_UP_SHARE_OF_WRITES if api_key == ApiKey.PRODUCE else GIVE_UP_SHARE)
+        deadline_s = loop.time() + (self.rng.randint(*GIVE_UP_MS) if gives_up_early else INSIST_MS) / 1000
         while loop.time() < deadline_s:
             try:
                 async with asyncio.timeout_at(deadline_s):

@@ -70,13 +70,13 @@ class _WindowsFile(MemoryFile):
 
 
 class WindowsMounts(CaselessMounts):
-    def __init__(self, *, chance: random.Random, now_s: Callable[[], float], on_wait: Callable[[str, str], object], **options: Any) -> None:
+    def __init__(self, *, rng: random.Random, now_s: Callable[[], float], on_wait: Callable[[str, str], object], **options: Any) -> None:
         super().__init__(**options)
         self.now_s = now_s
         self.opened: Counter[_Inode] = Counter()
         self.in_thread_until_s: dict[_Inode, float] = {}
         self._scanned_until_s: dict[_Inode, float] = {}
-        self._chance = chance
+        self._rng = rng
         self._on_wait = on_wait
 
     def end_process(self) -> None:
@@ -85,8 +85,8 @@ class WindowsMounts(CaselessMounts):
 
     def scan(self, inode: _Inode, *, share: float) -> None:
         """Let the scanner open a file with this probability."""
-        if share and self._chance.random() < share:
-            self.hold(inode, LONG_SCAN_S if self._chance.random() < LONG_SCAN_SHARE else self._chance.uniform(0, SCAN_S_MAX))
+        if share and self._rng.random() < share:
+            self.hold(inode, LONG_SCAN_S if self._rng.random() < LONG_SCAN_SHARE else self._rng.uniform(0, SCAN_S_MAX))
 
     def hold(self, inode: _Inode, for_s: float) -> None:
         self._scanned_until_s[inode] = max(self._scanned_until_s.get(inode, 0), self.now_s() + for_s)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 from unittest import mock
 
-from raftlog.storage.directories.deferred_renames import Departures
+from raftlog.storage.directories.deferred_renames import DeferredRenames
 from raftlog.storage.log.log import Log
 from raftlog.system import windows_paths
 from tests.simulation.cluster.planting import mutant
@@ -13,11 +13,11 @@ from tests.simulation.cluster.planting import mutant
 
 @mutant("the event loop waits for the virus scanner before it renames a deleted log", needs_windows=True)
 def event_loop_waits_for_the_scanner() -> Any:
-    def wrong(self: Departures, log: Log, path: str) -> None:
+    def wrong(self: DeferredRenames, log: Log, path: str) -> None:
         self._files.rename(log.directory, path)
         log.moved(path)
 
-    return mock.patch.object(Departures, "rename", wrong)
+    return mock.patch.object(DeferredRenames, "rename", wrong)
 
 
 @mutant("paths are not spelled literally, so that the topic aux.events names a device", needs_windows=True)

@@ -71,7 +71,7 @@ class Cluster(SimulatedCluster):
 
     def __init__(self, nodes: int, settings: dict[str, str] = SETTINGS) -> None:
         super().__init__(nodes=nodes, voters=nodes, seed=1, settings=settings)
-        self._chance = random.Random(1)
+        self._rng = random.Random(1)
 
     async def start_all(self) -> None:
         for node_id in self.node_ids:
@@ -133,7 +133,7 @@ class Cluster(SimulatedCluster):
         replicas = self.broker(self.state(name).leader).replicas
         for number in range(batch_count):
             now_ms = self.clocks[1].wall_ms()
-            records = [Record(place, now_ms, b"key %d" % self._chance.randrange(60), self._value()) for place in range(3)]
+            records = [Record(place, now_ms, b"key %d" % self._rng.randrange(60), self._value()) for place in range(3)]
             if number % 4:
                 await replicas.append_internal(name, encode_batch(records))
                 continue
@@ -144,7 +144,7 @@ class Cluster(SimulatedCluster):
             await asyncio.sleep(0.01)
 
     def _value(self) -> bytes | None:
-        return None if self._chance.random() < 0.1 else self._chance.randbytes(40).hex().encode()
+        return None if self._rng.random() < 0.1 else self._rng.randbytes(40).hex().encode()
 
     async def view(self, node_id: int, name: TopicPartition) -> View:
         """Read a replica as its careful readers do."""

@@ -38,10 +38,10 @@ class ChangingVoters(History):
     """One simulated run. `changed` counts the committed changes."""
 
     def __init__(self, seed: int, *, guards: Guards | None = None) -> None:
-        chance = random.Random(seed)
-        conditions = replace(draw_conditions(chance, NODES), first_version_voters=0)
+        rng = random.Random(seed)
+        conditions = replace(draw_conditions(rng, NODES), first_version_voters=0)
         super().__init__(seed, guards=guards, conditions=conditions)
-        self.first_voters = frozenset(chance.sample(sorted(self.nodes), chance.choice((1, 2, 3, 3))))
+        self.first_voters = frozenset(rng.sample(sorted(self.nodes), rng.choice((1, 2, 3, 3))))
         self.changed = 0
         self._asked_s = -SETTLING_S  # When the operator last asked for a change.
         self._left_s: dict[int, float] = {}  # Since when a node leads without being a voter.
@@ -97,7 +97,7 @@ class ChangingVoters(History):
 
     def _begin_calmly(self, first_voters: set[int]) -> None:
         self.first_voters = frozenset(first_voters)
-        self.conditions = replace(slow_link(self.chance), voters=NODES, slow_bytes_per_s=None, proposals_per_s=100)
+        self.conditions = replace(slow_link(self.rng), voters=NODES, slow_bytes_per_s=None, proposals_per_s=100)
         self.every(10, self._check_leaders)
         self._begin()
 
@@ -121,10 +121,10 @@ class ChangingVoters(History):
         if self.is_healing or not leaders or self.now_s - self.wiped_s < SETTLING_S:
             return
         self._asked_s = self.now_s
-        node = self.chance.choice(leaders)
+        node = self.rng.choice(leaders)
         assert node.voter is not None
         ids = node.voter.journal.voters.in_force.ids
-        self._ask(node, node.voter, ids ^ {self.chance.choice(sorted(self.nodes))})
+        self._ask(node, node.voter, ids ^ {self.rng.choice(sorted(self.nodes))})
 
     def _convert(self) -> None:
         """Write the voters to the log, if this was not possible before. Only then can the other nodes connect."""

@@ -55,8 +55,8 @@ class DamagedVoters(History):
     """One simulated run. `damages` counts the damaged files."""
 
     def __init__(self, seed: int, *, guards: Guards | None = None) -> None:
-        chance = random.Random(seed)
-        super().__init__(seed, guards=guards, conditions=draw_conditions(chance, chance.choice((2, 3, 3, 3, 5))))
+        rng = random.Random(seed)
+        super().__init__(seed, guards=guards, conditions=draw_conditions(rng, rng.choice((2, 3, 3, 3, 5))))
         self.damages = 0
         self._copies: dict[tuple[int, str], bytes] = {}  # Older versions, by node and path.
 
@@ -69,7 +69,7 @@ class DamagedVoters(History):
     def run_damaged_snapshot(self) -> DamagedVoters:
         """Damage the leader's snapshot just before a voter needs it."""
         sizes = Sizes(snapshot_bytes=1500, segment_bytes=300, chunk_bytes=1500)
-        self.conditions = replace(slow_link(self.chance), voters=len(self.nodes), slow_bytes_per_s=None, large_entry=0.0, sizes=sizes)
+        self.conditions = replace(slow_link(self.rng), voters=len(self.nodes), slow_bytes_per_s=None, large_entry=0.0, sizes=sizes)
         self._begin()
         self.run_until(1.0)
         leader = self.nodes[self.checker.leaders[max(self.checker.leaders)]]
@@ -79,7 +79,7 @@ class DamagedVoters(History):
         self.run_until(2.5)
         path = leader.voter.snapshots.path_of(leader.voter.snapshots.latest.id)
         content = leader.files.read(path)
-        overwrite(leader.files, path, flipped(content, self.chance.randrange(len(content))))
+        overwrite(leader.files, path, flipped(content, self.rng.randrange(len(content))))
         self.is_healing = False
         self.wipe(follower)
         self.is_healing = True
@@ -103,11 +103,11 @@ class DamagedVoters(History):
         node = self.any_node()
         if self.is_healing or node.voter is None or node.is_damaged or not self.may_lose(node):
             return
-        is_killed = self.chance.random() < 0.6
-        kind = self.chance.choice(KINDS)
+        is_killed = self.rng.random() < 0.6
+        kind = self.rng.choice(KINDS)
         with undisturbed(node.files):
             node.files.open(f"{DIRECTORY}/{MARK_FILE}").sync()  # A real node does it every 2 s.
-            path = self.chance.choice(self._paths_of(node))
+            path = self.rng.choice(self._paths_of(node))
             if kind == "older vote":
                 if not node.files.exists(f"{DIRECTORY}/{STATE_FILE}"):
                     return
@@ -128,7 +128,7 @@ class DamagedVoters(History):
         node.is_damaged = True
         self.damages += 1
         if is_killed:
-            self.crash(node, power=self.chance.random() < 0.5)
+            self.crash(node, power=self.rng.random() < 0.5)
         else:
             self._scrub_soon(node)
 
@@ -138,13 +138,13 @@ class DamagedVoters(History):
 
     def _apply(self, node: Node, path: str, kind: str) -> None:
         files, content = node.files, node.files.read(path)
-        position = self.chance.randrange(len(content))
+        position = self.rng.randrange(len(content))
         if kind == "header bit" and has_batches(path):
-            position = self.chance.choice(batch_positions(content)) + self.chance.randrange(BATCH_FIELDS["crc"])
-        elif kind == "cut" and has_batches(path) and self.chance.random() < 0.5:
-            position = self.chance.choice(batch_positions(content))
+            position = self.rng.choice(batch_positions(content)) + self.rng.randrange(BATCH_FIELDS["crc"])
+        elif kind == "cut" and has_batches(path) and self.rng.random() < 0.5:
+            position = self.rng.choice(batch_positions(content))
         if kind in ("bit", "header bit"):
-            overwrite(files, path, flipped(content, position, self.chance.randrange(8)))
+            overwrite(files, path, flipped(content, position, self.rng.randrange(8)))
         elif kind == "zeros":
             overwrite(files, path, zeroed(content, position))
         elif kind == "cut":
@@ -160,7 +160,7 @@ class DamagedVoters(History):
         self._copies = {key: content for key, content in self._copies.items() if key[0] != node.node_id}
 
     def _scrub_soon(self, node: Node) -> None:
-        self.later(self.chance.uniform(0, SCRUB_DELAY_S_MAX), partial(self._scrub, node, node.life))
+        self.later(self.rng.uniform(0, SCRUB_DELAY_S_MAX), partial(self._scrub, node, node.life))
 
     def _scrub(self, node: Node, life: int) -> None:
         voter, known = node.voter, node.identity

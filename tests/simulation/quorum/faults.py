@@ -47,31 +47,31 @@ class Conditions:
     sizes: Sizes
 
 
-def draw_conditions(chance: random.Random, voters: int | None) -> Conditions:
-    voters = voters or chance.choice((1, 2, 3, 3, 3, 4, 5, 5))
+def draw_conditions(rng: random.Random, voters: int | None) -> Conditions:
+    voters = voters or rng.choice((1, 2, 3, 3, 3, 4, 5, 5))
     sizes = Sizes(
-        snapshot_bytes=chance.choice((600, 1500, 4000, 100_000)),
-        segment_bytes=chance.choice((200, 700, 2000)),
-        append_bytes=chance.choice((1, 400, 100_000)),
-        chunk_bytes=chance.choice((1500, 100_000)),
-        records_per_turn=chance.choice((1, 3, 1000)),
+        snapshot_bytes=rng.choice((600, 1500, 4000, 100_000)),
+        segment_bytes=rng.choice((200, 700, 2000)),
+        append_bytes=rng.choice((1, 400, 100_000)),
+        chunk_bytes=rng.choice((1500, 100_000)),
+        records_per_turn=rng.choice((1, 3, 1000)),
     )
-    calm = chance.random() < 0.15
-    later = random.Random(chance.random())  # So that new conditions do not change the others of a seed.
+    calm = rng.random() < 0.15
+    later = random.Random(rng.random())  # So that new conditions do not change the others of a seed.
     return Conditions(
         voters=voters,
-        crashes_per_s=0 if calm else chance.choice((0.3, 1, 2)),
-        partitions_per_s=0 if calm else chance.choice((0.3, 1, 3)),
-        disconnects_per_s=chance.choice((0.0, 1, 5)),
-        loss=chance.choice((0.0, 0.002, 0.02)),
-        duplication=chance.choice((0.0, 0.02, 0.3)),
-        reordering=chance.choice((0.0, 0.01, 0.05)),
-        disk_crash=chance.choice((0.0, 0.002, 0.01)),
-        disk_error=chance.choice((0.0, 0.0, 0.001)),
-        latency_ms_max=chance.choice((2, 10, 40)),
-        proposals_per_s=chance.choice((20, 60, 150)),
+        crashes_per_s=0 if calm else rng.choice((0.3, 1, 2)),
+        partitions_per_s=0 if calm else rng.choice((0.3, 1, 3)),
+        disconnects_per_s=rng.choice((0.0, 1, 5)),
+        loss=rng.choice((0.0, 0.002, 0.02)),
+        duplication=rng.choice((0.0, 0.02, 0.3)),
+        reordering=rng.choice((0.0, 0.01, 0.05)),
+        disk_crash=rng.choice((0.0, 0.002, 0.01)),
+        disk_error=rng.choice((0.0, 0.0, 0.001)),
+        latency_ms_max=rng.choice((2, 10, 40)),
+        proposals_per_s=rng.choice((20, 60, 150)),
         sizes=sizes,
-        wipes_per_s=0 if calm or voters == 1 else chance.choice((0.0, 0.5, 2)),
+        wipes_per_s=0 if calm or voters == 1 else rng.choice((0.0, 0.5, 2)),
         disk_full_per_s=0 if calm else later.choice((0.0, 0.5, 2)),
         dial_error=later.choice((0.0, 0.1)),
         identity_error=0 if calm else later.choice((0.0, 0.3)),
@@ -81,16 +81,16 @@ def draw_conditions(chance: random.Random, voters: int | None) -> Conditions:
     )
 
 
-def slow_link(chance: random.Random) -> Conditions:
+def slow_link(rng: random.Random) -> Conditions:
     """Return the conditions of `histories.run_slow_link`: no faults, and entries of up to a second on the slow link."""
-    voters = chance.choice((3, 3, 5))
+    voters = rng.choice((3, 3, 5))
     calm = dict.fromkeys((name for name in Conditions.__annotations__ if name.endswith("_per_s")), 0.0)
     none = dict.fromkeys(("loss", "duplication", "reordering", "disk_crash", "disk_error", "identity_error", "dial_error"), 0.0)
     return Conditions(
-        **{**calm, **none, "slow_bytes_per_s": chance.choice((40_000, 80_000, 200_000)), "proposals_per_s": 20 * voters},
+        **{**calm, **none, "slow_bytes_per_s": rng.choice((40_000, 80_000, 200_000)), "proposals_per_s": 20 * voters},
         voters=voters,
         sizes=Sizes(snapshot_bytes=15_000, segment_bytes=5000),
-        latency_ms_max=chance.choice((2, 10)),
+        latency_ms_max=rng.choice((2, 10)),
         first_version_voters=0,
         large_entry=0.01,
     )
@@ -101,7 +101,7 @@ class Faults:
 
     def __init__(self, world: Any) -> None:
         self._world = world
-        self._chance: random.Random = world.chance
+        self._rng: random.Random = world.rng
 
     def begin(self) -> None:
         conditions: Conditions = self._world.conditions
@@ -127,30 +127,30 @@ class Faults:
     def _fill_disk(self) -> None:
         node = self._world.any_node()
         node.is_full = True
-        self._world.later(self._chance.uniform(0.05, 0.8), lambda: setattr(node, "is_full", False))
+        self._world.later(self._rng.uniform(0.05, 0.8), lambda: setattr(node, "is_full", False))
 
     def _disconnect(self) -> None:
-        self._world.network.lose(*self._chance.sample(sorted(self._world.nodes), 2))
+        self._world.network.lose(*self._rng.sample(sorted(self._world.nodes), 2))
 
     def _partition(self) -> None:
         """Block some links for a while, in one direction or both."""
         nodes, blocked = self._world.nodes, self._world.network.blocked
-        group = {node_id for node_id in nodes if self._chance.random() < 0.5}
-        one_way = self._chance.random() < 0.4
+        group = {node_id for node_id in nodes if self._rng.random() < 0.5}
+        one_way = self._rng.random() < 0.4
         cut = {(a, b) for a in nodes for b in nodes if a in group and b not in group}
         if not one_way:
             cut |= {(b, a) for a, b in cut}
         blocked |= cut
-        self._world.later(self._chance.uniform(0.1, 1.5), lambda: blocked.difference_update(cut))
+        self._world.later(self._rng.uniform(0.1, 1.5), lambda: blocked.difference_update(cut))
 
     def disk(self, node: Any, operation: str, path: str) -> None:
         """Called before each disk operation of a node."""
         conditions = self._world.conditions
         if self._world.is_healing or operation in ("read", "open"):
             return
-        if operation == "write" and (node.is_full or (path.endswith(identity.FILE) and self._chance.random() < conditions.identity_error)):
+        if operation == "write" and (node.is_full or (path.endswith(identity.FILE) and self._rng.random() < conditions.identity_error)):
             raise DiskError(f"can't write {path}: no space left")
-        if self._chance.random() < conditions.disk_crash:
+        if self._rng.random() < conditions.disk_crash:
             raise PowerLoss
-        if operation in ("sync", "write") and self._chance.random() < conditions.disk_error:
+        if operation in ("sync", "write") and self._rng.random() < conditions.disk_error:
             raise DiskError(f"can't {operation} {path}")

@@ -36,8 +36,8 @@ class History(World):
     """One simulated run. Call `run`; raises InvariantViolated."""
 
     def __init__(self, seed: int, *, guards: Guards | None = None, voters: int | None = None, conditions: Conditions | None = None) -> None:
-        chance = random.Random(seed)
-        super().__init__(chance, conditions or draw_conditions(chance, voters), guards)
+        rng = random.Random(seed)
+        super().__init__(rng, conditions or draw_conditions(rng, voters), guards)
         self._values = 0
 
     def run(self) -> History:
@@ -86,7 +86,7 @@ class History(World):
         for node in self.nodes.values():
             self.start(node)
         for a, b in combinations(self.nodes, 2):
-            self.later(self.chance.uniform(0, 0.05), lambda a=a, b=b: self.network.connect(a, b))
+            self.later(self.rng.uniform(0, 0.05), lambda a=a, b=b: self.network.connect(a, b))
         self.every(self.conditions.proposals_per_s, lambda: None if self.is_healing else self._propose(self.any_node()))
         self.faults.begin()
         self.every(3, self.checker.logs_match)
@@ -139,10 +139,10 @@ class History(World):
         if node.voter is None or node.replica is None or not node.replica.leadership.active:
             return
         epoch = node.replica.leadership.epoch
-        for _ in range(self.chance.choice((1, 1, 3))):
+        for _ in range(self.rng.choice((1, 1, 3))):
             self._values += 1
-            value = b"%06d:%d:" % (self._values, epoch) + b"x" * self.chance.choice((0, 20, 150))
-            if self.conditions.large_entry and self.chance.random() < self.conditions.large_entry:
+            value = b"%06d:%d:" % (self._values, epoch) + b"x" * self.rng.choice((0, 20, 150))
+            if self.conditions.large_entry and self.rng.random() < self.conditions.large_entry:
                 value += b"x" * LARGE_BYTES
             voter, journal = node.voter, node.voter.journal
 

@@ -29,7 +29,7 @@ class Network:
 
     def __init__(self, world: Any) -> None:
         self._world = world
-        self._chance = world.chance
+        self._rng = world.rng
         self.blocked: set[tuple[int, int]] = set()
 
     def connect(self, a: int, b: int) -> None:
@@ -38,12 +38,12 @@ class Network:
         if first.voter is None or second.voter is None or (b in first.peers and a in second.peers):
             return
         if (a, b) in self.blocked or (b, a) in self.blocked:
-            self._world.later(self._chance.uniform(0.02, 0.1), lambda: self.connect(a, b))
+            self._world.later(self._rng.uniform(0.02, 0.1), lambda: self.connect(a, b))
             return
-        generation = self._chance.getrandbits(62)
+        generation = self._rng.getrandbits(62)
         version = self._shake_hands(first, second, generation)
         if version is None:
-            self._world.later(self._chance.uniform(0.02, 0.1), lambda: self.connect(a, b))
+            self._world.later(self._rng.uniform(0.02, 0.1), lambda: self.connect(a, b))
             return
         for node, peer in ((first, b), (second, a)):
             if peer in node.peers:
@@ -52,7 +52,7 @@ class Network:
                 return
             in_order = self._world.guards.fifo
             node.peers[peer] = ConnectionEnd(generation, FrameSender(generation), FrameReceiver(generation, in_order=in_order))
-            hasten_s = self._chance.choice((None, 0.05))
+            hasten_s = self._rng.choice((None, 0.05))
             voter = node.voter
             self._world.guarded(node, lambda node=node, voter=voter, peer=peer, hasten_s=hasten_s: self._opened(node, voter, peer, hasten_s, version))
             self._world.turn_soon(node)
@@ -75,7 +75,7 @@ class Network:
         else:
             return None
         assert accepting.handshake is not None and dialling.handshake is not None
-        if not self._world.is_healing and self._chance.random() < self._world.conditions.dial_error:
+        if not self._world.is_healing and self._rng.random() < self._world.conditions.dial_error:
             return None
         try:
             hello = dialling.handshake.hello(accepting.node_id, generation)
@@ -85,7 +85,7 @@ class Network:
         except (PeerUnreachable, VoterRefused, DiskError):
             return None
         except PowerLoss:
-            self._world.crash(self._chance.choice((accepting, dialling)))
+            self._world.crash(self._rng.choice((accepting, dialling)))
             return None
         return min(version, accepting.version, dialling.version)
 
@@ -96,22 +96,22 @@ class Network:
             return
         generation = side.generation
         for node_id, peer in ((a, b), (b, a)):
-            delay_s = 0.0 if self._world.nodes[node_id].voter is None else self._chance.uniform(0, 0.05)
+            delay_s = 0.0 if self._world.nodes[node_id].voter is None else self._rng.uniform(0, 0.05)
             self._world.later(delay_s, lambda node_id=node_id, peer=peer: self._notice(node_id, peer, generation))
-        self._world.later(self._chance.uniform(0.005, 0.1), lambda: self.connect(a, b))
+        self._world.later(self._rng.uniform(0.005, 0.1), lambda: self.connect(a, b))
 
     def _notice(self, node_id: int, peer: int, generation: int) -> None:
         node = self._world.nodes[node_id]
         side = node.peers.get(peer)
         if side is not None and side.generation == generation:
             self._closed(node, peer)
-            self._world.later(self._chance.uniform(0.005, 0.1), lambda: self.connect(node_id, peer))
+            self._world.later(self._rng.uniform(0.005, 0.1), lambda: self.connect(node_id, peer))
 
     def _closed(self, node: Any, peer: int) -> None:
         node.peers.pop(peer, None)
         if node.voter is not None:
             voter = node.voter
-            hasten_s = self._chance.choice((None, self._chance.uniform(0.01, 0.08)))
+            hasten_s = self._rng.choice((None, self._rng.uniform(0.01, 0.08)))
             self._world.guarded(node, lambda: voter.disconnected(peer, hasten_s=hasten_s))
             self._world.turn_soon(node)
 
@@ -122,20 +122,20 @@ class Network:
         if side is None or node.life != life:
             return
         frame = side.sender.encode(message)
-        if (node.node_id, peer) in self.blocked or (not world.is_healing and self._chance.random() < conditions.loss):
+        if (node.node_id, peer) in self.blocked or (not world.is_healing and self._rng.random() < conditions.loss):
             return
-        latency_s = self._chance.uniform(0.0002, conditions.latency_ms_max / 1000)
+        latency_s = self._rng.uniform(0.0002, conditions.latency_ms_max / 1000)
         if conditions.slow_bytes_per_s is not None and (not world.is_healing or world.checker.last_epoch is not None) and 1 in (node.node_id, peer):
             side.sent_s = max(side.sent_s, world.now_s) + len(frame) / conditions.slow_bytes_per_s
             latency_s += side.sent_s - world.now_s
         arrives_s = max(world.now_s + latency_s, side.arrives_s)
-        if not world.is_healing and self._chance.random() < conditions.reordering:
-            arrives_s = world.now_s + latency_s * self._chance.uniform(0, 20)
+        if not world.is_healing and self._rng.random() < conditions.reordering:
+            arrives_s = world.now_s + latency_s * self._rng.uniform(0, 20)
         else:
             side.arrives_s = arrives_s
         world.later(arrives_s - world.now_s, lambda: self._deliver(node.node_id, peer, frame))
-        if not world.is_healing and self._chance.random() < conditions.duplication:
-            world.later(arrives_s - world.now_s + latency_s * self._chance.uniform(0, 20), lambda: self._deliver(node.node_id, peer, frame))
+        if not world.is_healing and self._rng.random() < conditions.duplication:
+            world.later(arrives_s - world.now_s + latency_s * self._rng.uniform(0, 20), lambda: self._deliver(node.node_id, peer, frame))
 
     def _deliver(self, sender: int, receiver: int, frame: bytes) -> None:
         node = self._world.nodes[receiver]

@@ -111,7 +111,7 @@ def topics_of(image: MetadataImage) -> dict[str, Any]:
 
 async def all_vote(cluster: OperatedCluster) -> None:
     quorums = [cluster.nodes[node_id].controller.quorum for node_id in cluster.voters]
-    await cluster.until(lambda: len(cluster.active()) == 1 and not any(quorum.standing.has_lost_log for quorum in quorums))
+    await cluster.until(lambda: len(cluster.active()) == 1 and not any(quorum.log_status.has_lost_log for quorum in quorums))
 
 
 async def start_or_recover(cluster: OperatedCluster, node_id: int) -> bool:

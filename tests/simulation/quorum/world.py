@@ -62,8 +62,8 @@ class Node:
 class World:
     """The nodes of one run, and the time."""
 
-    def __init__(self, chance: random.Random, conditions: Conditions, guards: Guards | None) -> None:
-        self.chance = chance
+    def __init__(self, rng: random.Random, conditions: Conditions, guards: Guards | None) -> None:
+        self.rng = rng
         self.guards = guards or Guards()
         self.conditions = conditions
         self.now_s = 0.0
@@ -79,7 +79,7 @@ class World:
         self.faults = Faults(self)
         for node in self.nodes.values():
             self._use_disk(node, MemoryFiles())
-        for node_id in self.chance.sample(sorted(self.nodes), conditions.first_version_voters):
+        for node_id in self.rng.sample(sorted(self.nodes), conditions.first_version_voters):
             self.nodes[node_id].version = 0
 
     # --- time ---------------------------------------------------------------------------------------------------------
@@ -94,9 +94,9 @@ class World:
 
         def again() -> None:
             action()
-            self.later(self.chance.expovariate(rate_per_s), again)
+            self.later(self.rng.expovariate(rate_per_s), again)
 
-        self.later(self.chance.expovariate(rate_per_s), again)
+        self.later(self.rng.expovariate(rate_per_s), again)
 
     def run_until(self, end_s: float, done: Callable[[], bool] = lambda: False) -> None:
         while self._events and not done():
@@ -115,7 +115,7 @@ class World:
     # --- nodes --------------------------------------------------------------------------------------------------------
 
     def any_node(self) -> Node:
-        return self.chance.choice(list(self.nodes.values()))
+        return self.rng.choice(list(self.nodes.values()))
 
     def _use_disk(self, node: Node, files: MemoryFiles) -> None:
         node.files = files
@@ -133,7 +133,7 @@ class World:
             node.is_returning = False
 
         listed = VoterSet.of(self.first_voters if node.node_id in self.first_voters else ())
-        healing = Healing(node.files, DIRECTORY, node_id=node.node_id, listed=listed, chance=self.chance, wall_ms=lambda: int(self.now_s * 1000))
+        healing = Healing(node.files, DIRECTORY, node_id=node.node_id, listed=listed, rng=self.rng, wall_ms=lambda: int(self.now_s * 1000))
         voter = Voter(
             own=member(node.node_id),
             voters=listed,
@@ -143,7 +143,7 @@ class World:
             send=lambda peer, message: self.network.send(node, life, peer, message),
             now_s=lambda: self.now_s,
             wall_ms=lambda: int(self.now_s * 1000),
-            chance=random.Random(self.chance.getrandbits(32)),
+            rng=random.Random(self.rng.getrandbits(32)),
             timing=Timing.of(ELECTION_MS),
             sizes=self.conditions.sizes,
             guards=self.guards,
@@ -153,7 +153,7 @@ class World:
 
         def opened() -> None:
             at_once(healing.run(data_directory="/data"))
-            known.open(self.chance)
+            known.open(self.rng)
             if node.identity is not None and node.identity.own != known.own:
                 self._has_new_id(node)
             at_once(voter.open())
@@ -173,7 +173,7 @@ class World:
             self._turn(node)
             for peer in self.nodes:
                 if peer != node.node_id:
-                    self.later(self.chance.uniform(0, 0.1), lambda peer=peer: self.network.connect(node.node_id, peer))
+                    self.later(self.rng.uniform(0, 0.1), lambda peer=peer: self.network.connect(node.node_id, peer))
 
     def started(self, node: Node) -> None:
         """Called when a node has read its files."""
@@ -193,7 +193,7 @@ class World:
         except PowerLoss:
             self.crash(node)
         except DiskError:
-            self.crash(node, power=self.chance.random() < 0.3)
+            self.crash(node, power=self.rng.random() < 0.3)
         else:
             self.checker.stepped(node)
 
@@ -212,25 +212,25 @@ class World:
             self.later(max(due_s - self.now_s, 0) + 0.001, lambda: self._turn(node) if node.timer == timer else None)
 
     def turn_soon(self, node: Node) -> None:
-        if self.chance.random() < 0.7:
+        if self.rng.random() < 0.7:
             self._turn(node)
         else:
             node.timer += 1
             timer = node.timer
-            self.later(self.chance.uniform(0, 0.002), lambda: self._turn(node) if node.timer == timer else None)
+            self.later(self.rng.uniform(0, 0.002), lambda: self._turn(node) if node.timer == timer else None)
 
     def crash(self, node: Node, *, power: bool = True) -> None:
         """End the node's process. Without power, a part of the unsynced data is lost."""
         node.voter = None
         if power:
-            node.files.crash(self.chance)
+            node.files.crash(self.rng)
         for peer in list(node.peers):
             self.network.lose(node.node_id, peer)
         if self.is_healing:
             self.start(node)
         else:
             life = node.life
-            self.later(self.chance.uniform(0.05, 1.0), lambda: self.start(node) if node.life == life and node.voter is None else None)
+            self.later(self.rng.uniform(0.05, 1.0), lambda: self.start(node) if node.life == life and node.voter is None else None)
 
     def wipe(self, node: Node) -> None:
         """Let a node lose its disk for good, and start again with an empty one."""

@@ -20,18 +20,18 @@ Racks = dict[int, str | None]
 @st.composite
 def clusters(draw: st.DrawFn) -> tuple[Assignment, Racks, dict[TopicPartition, int]]:
     """Partitions on some of the brokers, with 1 to 3 replicas and different sizes. Racks may differ in their number of brokers."""
-    chance = random.Random(draw(st.integers(0, 10**6)))
+    rng = random.Random(draw(st.integers(0, 10**6)))
     nodes = draw(st.integers(3, 9))
     racks_count = draw(st.sampled_from([0, 0, 2, 3, 4]))
-    racks: Racks = {node: f"rack {chance.randrange(racks_count)}" if racks_count else None for node in range(1, nodes + 1)}
+    racks: Racks = {node: f"rack {rng.randrange(racks_count)}" if racks_count else None for node in range(1, nodes + 1)}
     used = draw(st.integers(3, nodes))
     current = {
-        TopicPartition(f"t{topic}", number): tuple(chance.sample(range(1, used + 1), size))
+        TopicPartition(f"t{topic}", number): tuple(rng.sample(range(1, used + 1), size))
         for topic in range(draw(st.integers(1, 4)))
-        for size in [chance.randint(1, 3)]
-        for number in range(chance.randint(1, 12))
+        for size in [rng.randint(1, 3)]
+        for number in range(rng.randint(1, 12))
     }
-    return current, racks, {key: chance.choice((0, 1, 3, 10)) * BYTES_MIN for key in current}
+    return current, racks, {key: rng.choice((0, 1, 3, 10)) * BYTES_MIN for key in current}
 
 
 def loads(plan: Assignment, racks: Racks) -> Counter[int]:
@@ -100,10 +100,10 @@ def test_large_partitions_are_distributed() -> None:
 
 
 def test_a_plan_needs_little_memory() -> None:
-    chance = random.Random(1)
+    rng = random.Random(1)
     racks: Racks = {node: f"rack {node % 3}" for node in range(12)}
-    current = {TopicPartition(f"t{number % 100}", number // 100): tuple(chance.sample(range(9), 3)) for number in range(1000)}
-    sizes = {key: int(chance.paretovariate(1.1) * 50e6) for key in current}
+    current = {TopicPartition(f"t{number % 100}", number // 100): tuple(rng.sample(range(9), 3)) for number in range(1000)}
+    sizes = {key: int(rng.paretovariate(1.1) * 50e6) for key in current}
     tracemalloc.start()
     plan = plan_moves(current, racks, sizes=sizes)
     peak_bytes = tracemalloc.get_traced_memory()[1]
@@ -125,9 +125,9 @@ def test_cordoned_brokers_keep_their_replicas_and_get_none() -> None:
 
 
 @given(clusters(), st.randoms(use_true_random=True))
-def test_no_machine_keeps_or_gets_two_replicas(cluster: tuple[Assignment, Racks, dict[TopicPartition, int]], chance: random.Random) -> None:
+def test_no_machine_keeps_or_gets_two_replicas(cluster: tuple[Assignment, Racks, dict[TopicPartition, int]], rng: random.Random) -> None:
     current, racks, sizes = cluster
-    first = {node: node if node <= 3 else chance.randint(1, 4) for node in racks}  # The first broker of each one's machine.
+    first = {node: node if node <= 3 else rng.randint(1, 4) for node in racks}  # The first broker of each one's machine.
     first = {node: other if first.get(other) == other else node for node, other in first.items()}
     racks, machines = {node: racks[first[node]] for node in racks}, {node: f"m{first[node]}" for node in racks}
     plan = plan_moves(current, racks, sizes=sizes, machines=machines)

@@ -31,7 +31,7 @@ from raftlog.protocol.messages import Fields
 from raftlog.server.apis.fetch import FetchHandlers
 from raftlog.server.apis.log_queries import LogQueryHandlers
 from raftlog.server.apis.produce import ProduceHandler
-from raftlog.server.apis.produce_fast_path import RepeatedProduce
+from raftlog.server.apis.produce_fast_path import ProduceFastPath
 from raftlog.server.authorization.access import Access
 from raftlog.server.dispatch.quotas import QuotaMeter
 from raftlog.server.dispatch.router import Router
@@ -236,7 +236,7 @@ class Broker:
             {ApiKey.LIST_OFFSETS: queries.list_offsets, ApiKey.OFFSET_FOR_LEADER_EPOCH: queries.offset_for_leader_epoch}, raw, API_VERSIONS
         )
         self.quotas = QuotaMeter(self.settings, self.environment.clock)
-        self.express = RepeatedProduce(self.manager, self.environment.clock, produce, router, self.quotas, self.access)
+        self.fast_path = ProduceFastPath(self.manager, self.environment.clock, produce, router, self.quotas, self.access)
         self.listener = Listener(
             self.environment.network,
             "127.0.0.1",
@@ -244,7 +244,7 @@ class Broker:
             router.dispatch,
             listener_name="PLAINTEXT",
             settings=self.settings,
-            express=self.express,
+            fast_path=self.fast_path,
         )
         await self.listener.start()
         return self.listener.port

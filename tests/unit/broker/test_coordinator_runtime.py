@@ -452,22 +452,22 @@ class Tally:
 
 @pytest.mark.parametrize("seed", seeds(30, short=6))
 def test_no_acknowledged_addition_is_lost_or_counted_twice(seed: int):
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     tally = Tally()
 
     async def client(broker: Callable[[], Broker]) -> None:
         for _ in range(60):
-            key = chance.choice(KEYS)
+            key = rng.choice(KEYS)
             tally.attempted[key] += 1
             adding = asyncio.ensure_future(broker().add(key))
-            if chance.random() < 0.1:
-                asyncio.get_running_loop().call_later(chance.random() / 10, adding.cancel)
+            if rng.random() < 0.1:
+                asyncio.get_running_loop().call_later(rng.random() / 10, adding.cancel)
             try:
                 await adding
                 tally.acknowledged[key] += 1
             except (ApiError, asyncio.CancelledError):
                 pass
-            await asyncio.sleep(chance.random() / 10)
+            await asyncio.sleep(rng.random() / 10)
 
     async def scenario() -> None:
         one = Broker()
@@ -475,8 +475,8 @@ def test_no_acknowledged_addition_is_lost_or_counted_twice(seed: int):
         clients = [asyncio.ensure_future(client(lambda: one)) for _ in range(5)]
         epoch = 1
         while not all(task.done() for task in clients):
-            await asyncio.sleep(chance.random() / 3)
-            fault = chance.choice(("hold", "release", "refuse", "accept", "elect"))
+            await asyncio.sleep(rng.random() / 3)
+            fault = rng.choice(("hold", "release", "refuse", "accept", "elect"))
             replicas = one.replicas
             replicas.refusal = NotEnoughReplicas("too few") if fault == "refuse" else None
             if fault == "hold":
@@ -484,7 +484,7 @@ def test_no_acknowledged_addition_is_lost_or_counted_twice(seed: int):
             elif fault == "elect":  # Uncommitted writes may be lost with the leader.
                 epoch += 1
                 former, one = one, Broker(replicas)
-                replicas.held = replicas.held[: chance.randint(0, len(replicas.held))]
+                replicas.held = replicas.held[: rng.randint(0, len(replicas.held))]
                 await former.runtime.close()
                 replicas.release()
                 await one.elected(epoch)

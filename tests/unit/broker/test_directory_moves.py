@@ -147,7 +147,7 @@ def test_a_follower_is_truncated_while_it_moves(tmp_path: pathlib.Path, monkeypa
             monkeypatch.setattr("raftlog.storage.log.removal.REREAD_AT_ONCE_BYTES_MAX", 0)  # The copy must read its producers in slices.
             monkeypatch.setattr("raftlog.core.log.producers.ProducerStates.can_truncate", lambda *_: False)
             monkeypatch.setattr("raftlog.core.log.producers.ProducerStates.truncate", lambda *_: False)
-            monkeypatch.delattr("raftlog.storage.log.removal.LogCuts._reread_producers")
+            monkeypatch.delattr("raftlog.storage.log.removal.LogRemovals._reread_producers")
             controller.change(0, leader=1, isr=(1,))
             for value in "xyz":
                 broker.manager.append(T0, batch(value), acks=1, timeout_ms=0)

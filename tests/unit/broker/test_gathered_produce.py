@@ -35,7 +35,7 @@ NEWEST = 13
 class Wire(asyncio.Transport):
     """A connection without a socket: what is sent arrives at once, and each write is kept."""
 
-    def __init__(self, broker: Broker, *, is_express: bool = True) -> None:
+    def __init__(self, broker: Broker, *, is_fast_path: bool = True) -> None:
         super().__init__()
         self.writes: list[bytes] = []
         self.is_closed = self.is_paused = False
@@ -45,7 +45,7 @@ class Wire(asyncio.Transport):
             listener_name="PLAINTEXT",
             size_bytes_max=1 << 20,
             latencies=self.latencies,
-            express=broker.express if is_express else None,
+            fast_path=broker.fast_path if is_fast_path else None,
         )
         self.connection.connection_made(self)
         self._versions: dict[int, int] = {}
@@ -173,24 +173,24 @@ def test_one_write_for_all_requests_of_a_turn_and_one_send_per_connection(tmp_pa
     asyncio.run(main())
 
 
-def requests_of(wire: Wire, chance: random.Random, count: int) -> list[bytes]:
+def requests_of(wire: Wire, rng: random.Random, count: int) -> list[bytes]:
     """Return random requests of three producers: most are ordinary, the others repeat, skip or damage something, or are large."""
     sequences = {(producer, partition): 0 for producer in range(3) for partition in range(2)}
     requests = []
     for _ in range(count):
-        producer = chance.randrange(4) - 1
-        if not requests or chance.random() < 0.3:  # The other requests differ from the last one only in their partitions.
-            version, acks = chance.choice((3, 7, 8, 9, 11, NEWEST, NEWEST)), chance.choice((-1, -1, 1))
+        producer = rng.randrange(4) - 1
+        if not requests or rng.random() < 0.3:  # The other requests differ from the last one only in their partitions.
+            version, acks = rng.choice((3, 7, 8, 9, 11, NEWEST, NEWEST)), rng.choice((-1, -1, 1))
         data = {}
-        for partition in chance.choice(((0,), (1,), (0,), (1,), (0, 1), (1, 0), (5,), (1, 5))):
-            values = [f"{len(requests)}-{number}" for number in range(chance.randint(1, 3))]
-            if chance.random() < 0.05:
+        for partition in rng.choice(((0,), (1,), (0,), (1,), (0, 1), (1, 0), (5,), (1, 5))):
+            values = [f"{len(requests)}-{number}" for number in range(rng.randint(1, 3))]
+            if rng.random() < 0.05:
                 values[0] *= 10_000
             if producer < 0 or partition > 1:
                 data[partition] = batch(*values)
                 continue
             sequence = sequences[producer, partition]
-            fate = chance.random()
+            fate = rng.random()
             if fate < 0.1:
                 sequence = max(sequence - 1, 0)
             elif fate < 0.15:
@@ -208,17 +208,17 @@ def requests_of(wire: Wire, chance: random.Random, count: int) -> list[bytes]:
 
 @pytest.mark.parametrize("seed", range(12))
 def test_the_same_answers_and_the_same_log_as_without_it(tmp_path: pathlib.Path, seed: int) -> None:
-    async def run(directory: pathlib.Path, *, is_express: bool) -> Any:
-        chance = random.Random(seed)
+    async def run(directory: pathlib.Path, *, is_fast_path: bool) -> Any:
+        rng = random.Random(seed)
         async with one(directory) as (controller, broker):
             if seed % 4 == 1:
                 controller.configure("t", "message.timestamp.type", "LogAppendTime")
             if seed % 4 == 2:
                 controller.configure("t", "compression.type", "gzip")
-            wire = Wire(broker, is_express=is_express)
-            requests = requests_of(wire, chance, 120)
+            wire = Wire(broker, is_fast_path=is_fast_path)
+            requests = requests_of(wire, rng, 120)
             while requests:
-                count = chance.randint(1, 8)
+                count = rng.randint(1, 8)
                 wire.send(*requests[:count])
                 del requests[:count]
                 await asyncio.sleep(0)
@@ -229,8 +229,8 @@ def test_the_same_answers_and_the_same_log_as_without_it(tmp_path: pathlib.Path,
                 producers.clear()
             return wire.answers(), broker.values(), broker.values(index=1), producers
 
-    expected = asyncio.run(run(tmp_path / "plain", is_express=False))
-    found = asyncio.run(run(tmp_path / "express", is_express=True))
+    expected = asyncio.run(run(tmp_path / "plain", is_fast_path=False))
+    found = asyncio.run(run(tmp_path / "express", is_fast_path=True))
     assert found == expected
 
 
@@ -435,7 +435,7 @@ def test_a_permission_that_is_taken_away(tmp_path: pathlib.Path) -> None:
         async with brokers(tmp_path, 1) as (controller, (broker,)):
             controller.create_topic("t", (1,))
             await broker.manager.wait_until_created()
-            access = broker.access = broker.express._access = Access(broker.settings)
+            access = broker.access = broker.fast_path._access = Access(broker.settings)
             acl = r.AccessControlEntryRecord(
                 id=TOPIC_ID, resource_type=2, resource_name="t", pattern_type=3, principal="User:ANONYMOUS", host="*", operation=4, permission_type=3
             )

@@ -41,9 +41,9 @@ LARGE = "x" * 5000
 def lends_small_ranges(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "probe").write_bytes(bytes(100))
     with contextlib.closing(OsFiles().open(str(tmp_path / "probe"))) as file:
-        if not file.can_lend():
+        if not file.supports_zero_copy():
             pytest.skip("this system or file system lends nothing")
-    monkeypatch.setattr(zero_copy, "LENT_BYTES_MIN", 17_000)
+    monkeypatch.setattr(zero_copy, "ZERO_COPY_BYTES_MIN", 17_000)
 
 
 def segment_of(broker: Broker) -> Path:
@@ -57,14 +57,14 @@ async def content_of(records: Any) -> bytes:
 @pytest.mark.parametrize("sizes", [(1, 100, 100, 9000), (100, 3000, 5000)])
 def test_a_range_has_the_batches_that_a_copy_has(tmp_path: Path, sizes: tuple[int, ...]) -> None:
     async def main() -> None:
-        chance, lent_count = random.Random(1), 0
+        rng, lent_count = random.Random(1), 0
         async with one_broker(tmp_path) as (controller, broker):
             controller.create_topic("t", (1,))
             for _ in range(700):
-                broker.manager.append(T0, batch(*["x" * chance.choice(sizes)] * chance.randint(1, 3)), acks=1, timeout_ms=60_000)
+                broker.manager.append(T0, batch(*["x" * rng.choice(sizes)] * rng.randint(1, 3)), acks=1, timeout_ms=60_000)
             assert len(broker.log().segments) > 2
             for _ in range(200):
-                wanted = target(chance.randint(0, broker.log().log_end_offset), size_bytes_max=chance.choice((1, 20_000, 50_000, 1 << 20)))
+                wanted = target(rng.randint(0, broker.log().log_end_offset), size_bytes_max=rng.choice((1, 20_000, 50_000, 1 << 20)))
                 found = [broker.manager.read(limits, [wanted]) for limits in (LENDING, CONSUMER)]
                 (lent,), (copied,) = [one if isinstance(one, list) else await one for one in found]
                 assert lent._replace(records=await content_of(lent.records)) == copied
@@ -139,9 +139,9 @@ def test_a_waiting_fetch_keeps_no_file(tmp_path: Path, has_session: bool) -> Non
             consumer = Fetcher(broker)
             if has_session:
                 await consumer.fetch(LENDING, (0, 20))
-            before = set(file_ranges._loans)
+            before = set(file_ranges._pins)
             waiting = consumer.ask(limits, (0, 0))
-            assert not waiting.done() and set(file_ranges._loans) <= before
+            assert not waiting.done() and set(file_ranges._pins) <= before
             broker.manager._fetch_service.purgatory.close()
             ((_, fetched),) = (await waiting).items
             assert isinstance(fetched.records, FileRange) and await fetched.records.read() == segment_of(broker).read_bytes()
@@ -277,7 +277,7 @@ def test_an_unclean_election_does_not_change_a_response_in_the_consumers_socket(
         async with ahead_alone(tmp_path) as (controller, one):
             content = segment_of(one).read_bytes()
             with unread_response(one) as consumer:
-                await until(lambda: one.log().lent_offset == 4)
+                await until(lambda: one.log().zero_copy_end_offset == 4)
                 if is_restarted:
                     await one.close()
                 controller.change(0, leader=2, isr=(2,), leader_recovery_state=r.RECOVERING)
@@ -303,7 +303,7 @@ def test_a_replica_waits_for_room_before_it_copies_its_segment(tmp_path: Path, i
             segment, usable_bytes = segment_of(one), set_aside_logs.SPARE_BYTES + segment_of(one).stat().st_size - 1
             content = segment.read_bytes()
             with unread_response(one) as consumer, contextlib.ExitStack() as stack:
-                await until(lambda: one.log().lent_offset == 4)
+                await until(lambda: one.log().zero_copy_end_offset == 4)
                 if not is_kept:
                     stack.enter_context(mock.patch.object(one.manager.aside, "reason_to_keep", return_value=None))
                     one.manager.partitions_of("t")[0].leading.high_watermark = 1  # Only the log knows what it has lent.
@@ -327,7 +327,7 @@ def test_a_deleted_topic_does_not_change_a_response_in_the_consumers_socket(tmp_
             segment = segment_of(one)
             content = segment.read_bytes()
             with unread_response(one) as consumer:
-                await until(lambda: one.log().lent_offset == 4)
+                await until(lambda: one.log().zero_copy_end_offset == 4)
                 controller.commit(r.RemoveTopicRecord(topic_id=one.log().topic_id))
                 await until(lambda: not segment.exists())
                 assert records_from(consumer) == content

@@ -71,10 +71,10 @@ def test_the_responses_are_those_of_the_general_path(tmp_path: Path, version: in
     async def main() -> None:
         async with one_broker(tmp_path) as (controller, broker):
             controller.create_topic("t", (1,), (1,))
-            chance, offset, sequence = random.Random(version), 0, 0
+            rng, offset, sequence = random.Random(version), 0, 0
             fast, general = (Consumer(broker, version, has_session=has_session, isolation=isolation) for _ in range(2))
             for step in range(150):
-                for _ in range(chance.choice((0, 6, 12))):
+                for _ in range(rng.choice((0, 6, 12))):
                     broker.manager.append(T0, batch(LARGE), acks=1, timeout_ms=60_000)
                 if step % 20 == 3:
                     await write(broker, sequence)
@@ -83,7 +83,7 @@ def test_the_responses_are_those_of_the_general_path(tmp_path: Path, version: in
                     await end(broker, committed=False)
                 if step == 140:
                     broker.manager.append(TopicPartition("t", 1), batch("news"), acks=1, timeout_ms=60_000)
-                asked = chance.choice([offset] * 12 + [-1, 10**9, offset // 2])
+                asked = rng.choice([offset] * 12 + [-1, 10**9, offset // 2])
                 options = {"skipped_epochs": 5 * (step % 31 == 30), "leader_epoch": int(step == 70), "correlation_id": step}
                 partition, sent = broker.manager.partitions_of("t")[0], []
                 general.connection.last_fetched = None
@@ -174,14 +174,14 @@ def test_a_known_range_is_not_lent_beyond_the_end_or_after_a_truncation(tmp_path
         async with filled(tmp_path) as broker:
             log = broker.log()
             for end_offset, count in ((20, 5), (5, 4)):
-                lent: Any = zero_copy.lend(log, 1, size_bytes_max=FETCH_BYTES, end_offset=end_offset, high_watermark=20)
+                lent: Any = zero_copy.read_range(log, 1, size_bytes_max=FETCH_BYTES, end_offset=end_offset, high_watermark=20)
                 assert len(lent) == count * len(batch(LARGE))
             del lent
-            log.lent_offset = 0  # Nothing was sent.
+            log.zero_copy_end_offset = 0  # Nothing was sent.
             log.truncate_to(2)
             for _ in range(20):
                 broker.manager.append(T0, batch(LARGE + "longer"), acks=1, timeout_ms=60_000)
-            lent = zero_copy.lend(log, 1, size_bytes_max=FETCH_BYTES, end_offset=20, high_watermark=20)
+            lent = zero_copy.read_range(log, 1, size_bytes_max=FETCH_BYTES, end_offset=20, high_watermark=20)
             assert len(lent) == len(batch(LARGE)) + 4 * len(batch(LARGE + "longer"))
 
     asyncio.run(main())

@@ -70,7 +70,7 @@ async def rejoin(path: pathlib.Path, controller: Controller, two: Broker) -> Bro
 def test_a_follower_reads_its_producers_in_slices_before_it_truncates(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("raftlog.storage.log.removal.REREAD_AT_ONCE_BYTES_MAX", 0)
     monkeypatch.setattr("raftlog.core.log.producers.ProducerStates.can_truncate", lambda *_: False)
-    monkeypatch.delattr("raftlog.storage.log.removal.LogCuts._reread_producers")
+    monkeypatch.delattr("raftlog.storage.log.removal.LogRemovals._reread_producers")
 
     async def story(controller: Controller, one: Broker, two: Broker) -> None:
         await die_with_tail(controller, one)
@@ -219,7 +219,7 @@ def test_a_stop_right_after_a_cancelled_move_leaves_nothing_set_aside(
         controller.change(0, leader=1, isr=(1,), replicas=(2, 1), adding_replicas=(2,), removing_replicas=(1,))
         controller.change(0, isr=(1,), replicas=(1,), adding_replicas=(), removing_replicas=())
         if is_answered:  # The stop comes between the leader's answer and the deletion.
-            while two.manager.aside._cancelled.copies:  # noqa: ASYNC110 - The stop must come in the next turn of the loop.
+            while two.manager.aside._cancelled.waiting:  # noqa: ASYNC110 - The stop must come in the next turn of the loop.
                 await asyncio.sleep(0)
             await two.manager.aside.close()
         await two.close()
@@ -364,7 +364,7 @@ def test_a_log_that_was_moved_away_has_not_vanished_if_a_crash_comes_before_the_
         if fate == "kept":
             await one.kill()
         controller.change(0, isr=(1,), replicas=(1,), adding_replicas=(), removing_replicas=())
-        await until(lambda: not two.manager.aside._cancelled.copies)
+        await until(lambda: not two.manager.aside._cancelled.waiting)
         await asyncio.sleep(0.2)  # Time enough to remove or to describe the directory too early.
         await two.kill()
 

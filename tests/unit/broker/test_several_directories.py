@@ -90,7 +90,7 @@ def test_a_replica_is_offline_while_a_held_log_has_its_name(tmp_path: pathlib.Pa
             assert broker.manager.is_offline(T0)
         await until(lambda: assigned(controller)[replica] == broker.logs.directories[0].id)
         assert broker.log().topic_id == replica[0] and broker.manager.offline_count == 0
-        assert not broker.logs.standing.doubtful and not broker.logs.standing.accepted
+        assert not broker.logs.log_trust.untrusted and not broker.logs.log_trust.accepted
         await broker.close()
 
     asyncio.run(main())
@@ -130,7 +130,7 @@ def test_a_blocked_replica_needs_no_operator_after_a_restart(tmp_path: pathlib.P
             controller.change(0, directories=(uuid.UUID(int=700), OTHER))
         broker = await restarted(broker, tmp_path)
         if case == "stale acceptance":
-            assert broker.manager.is_offline(T0) and not broker.logs.standing.accepted
+            assert broker.manager.is_offline(T0) and not broker.logs.log_trust.accepted
         else:
             assert not broker.manager.is_offline(T0) and broker.log().topic_id == TOPIC_ID and broker.values() == []
         await broker.close()
@@ -150,7 +150,7 @@ def test_the_held_source_of_a_move_does_not_replace_its_target(tmp_path: pathlib
         with monkeypatch.context() as held:
             held.setattr(OsFiles, "try_rename", lambda files, old, new: old != f"{a.path}/t-0" and rename(files, old, new))
             broker.manager.moves.move(T0, b.path)
-            await until(lambda: a.departures.is_in_the_way(T0))
+            await until(lambda: a.deferred_renames.is_in_the_way(T0))
             broker.manager.append(T0, batch("after"), acks=1, timeout_ms=0)
             if ending == "moved back":
                 waits = asyncio.Event()
@@ -170,7 +170,7 @@ def test_the_held_source_of_a_move_does_not_replace_its_target(tmp_path: pathlib
         if ending == "removed":
             controller.change(0, leader=-1)
             broker = await restarted(broker, tmp_path, {"log.dirs": a.path})
-            assert broker.values() == ["before"] and T0 in broker.logs.standing.doubtful
+            assert broker.values() == ["before"] and T0 in broker.logs.log_trust.untrusted
         else:
             (tmp_path / "b").unlink()
             shutil.move(tmp_path / "away", b.path)

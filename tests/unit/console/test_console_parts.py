@@ -53,12 +53,12 @@ def test_a_long_list() -> None:
 @pytest.mark.parametrize("is_newest_first", [True, False])
 def test_pages_have_each_record_once(monkeypatch: pytest.MonkeyPatch, seed: int, is_newest_first: bool) -> None:
     """Also if times go back, and if compaction and transactions leave gaps in the offsets."""
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     logs: dict[TopicPartition, list[Consumed]] = {}
-    for number in range(chance.randint(1, 5)):
-        offsets = sorted(chance.sample(range(3000), chance.randint(0, 400)))
+    for number in range(rng.randint(1, 5)):
+        offsets = sorted(rng.sample(range(3000), rng.randint(0, 400)))
         logs[TopicPartition("t", number)] = [
-            Consumed("t", number, offset, offset + chance.randint(0, 50), None, b"%d" % offset, []) for offset in offsets
+            Consumed("t", number, offset, offset + rng.randint(0, 50), None, b"%d" % offset, []) for offset in offsets
         ]
 
     def read_windows(_brokers: Any, windows: dict[TopicPartition, tuple[int, int]], **_: Any) -> Iterator[Consumed]:
@@ -68,12 +68,12 @@ def test_pages_have_each_record_once(monkeypatch: pytest.MonkeyPatch, seed: int,
     monkeypatch.setattr(reading, "read_windows", read_windows)
     monkeypatch.setattr(reading, "STEP_BYTES_MAX", 100 if seed % 3 == 0 else 10**6)  # As if the records were large.
     monkeypatch.setattr(reading, "PAGE_BYTES_MAX", 50 if seed % 3 == 0 else 10**6)
-    is_wanted = chance.choice([None, lambda record: record.offset % 7 == 0])
+    is_wanted = rng.choice([None, lambda record: record.offset % 7 == 0])
     wanted = [record for log in logs.values() for record in log if is_wanted is None or is_wanted(record)]
     rest = dict.fromkeys(logs, (0, 3000))
     found: list[Consumed] = []
     for _ in range(1000):
-        page = read_page(Session(""), rest, count=chance.randint(1, 60), is_newest_first=is_newest_first, is_wanted=is_wanted, seconds=60)
+        page = read_page(Session(""), rest, count=rng.randint(1, 60), is_newest_first=is_newest_first, is_wanted=is_wanted, seconds=60)
         found += page.records
         rest = page.rest
         if page.is_complete:

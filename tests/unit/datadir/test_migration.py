@@ -22,7 +22,7 @@ from raftlog_cli.main import run
 from raftlog.config.loading import load
 from raftlog.core.archive import records as remote
 from raftlog.core.archive.catalog import SNAPSHOT_FILE, Catalog
-from raftlog.core.archive.segments import RemoteName, RemoteSegment, SegmentState
+from raftlog.core.archive.segments import ArchiveName, RemoteSegment, SegmentState
 from raftlog.core.metadata import records as r
 from raftlog.datadir import plugin_settings
 from raftlog.environment import Environment, SystemClock
@@ -324,7 +324,7 @@ def with_deleted_segment(
     data: Path, *, again_end: int = 0, start_offset: int = 0, epochs: str = "1\n0 0", has_snapshot: bool = True, is_marked: bool = False
 ) -> None:
     """Give a node the partition t-0, whose offsets below 10 were tiered and deleted, and whose offsets below `again_end` are tiered again."""
-    name, news = RemoteName("t", UUID(int=7), 0), []
+    name, news = ArchiveName("t", UUID(int=7), 0), []
     for end_offset, last in [(10, SegmentState.DELETE_FINISHED), *([(again_end, SegmentState.COPY_FINISHED)] if again_end else [])]:
         segment = RemoteSegment(bytes([last]) * 16, 0, end_offset, 100, 0, 0, ((0, 0),))
         news.append(remote.added(name, segment, broker_id=1, has_aborted=False))

@@ -79,7 +79,7 @@ def test_the_only_controller_is_told_to_keep_its_files(tmp_path: Path) -> None:
 def test_a_controller_that_waits_for_the_log_names_the_recovery(tmp_path: Path) -> None:
     data = prepare(tmp_path, [1, 2, 3])
     (data / SEGMENT).write_bytes(b"")
-    healing = Healing(OsFiles(), str(data / LOG), node_id=1, listed=VoterSet.of([1, 2, 3]), chance=random.Random(2), wall_ms=lambda: 5)
+    healing = Healing(OsFiles(), str(data / LOG), node_id=1, listed=VoterSet.of([1, 2, 3]), rng=random.Random(2), wall_ms=lambda: 5)
     at_once(healing.run(data_directory=str(data)))
     (found,) = findings(tmp_path)
     (kept,) = (data / LOG).glob("damaged-log-*")

@@ -42,7 +42,7 @@ EXPECTED = {RANGE: CONTENT + b"end", COPY: CONTENT, SMALL: b"small"}
 def file(tmp_path: Path) -> Iterator[OsFile]:
     (tmp_path / "log").write_bytes(CONTENT)
     with closing(OsFiles().open(str(tmp_path / "log"))) as opened:
-        if not opened.can_lend():
+        if not opened.supports_zero_copy():
             pytest.skip("this file system lends nothing")
         yield opened
 
@@ -53,9 +53,9 @@ async def connected(file: OsFile, **changed: int) -> AsyncIterator[tuple[Server,
         assert context.connection.sends_files
         if body != RANGE:
             return answer(context, EXPECTED[bytes(body)])
-        lent = file.lend(0, len(CONTENT), CONTENT[:HEAD_BYTES])
-        assert isinstance(lent, FileRange)
-        return [*answer(context), lent, b"end"]
+        file_range = file.zero_copy_range(0, len(CONTENT), CONTENT[:HEAD_BYTES])
+        assert isinstance(file_range, FileRange)
+        return [*answer(context), file_range, b"end"]
 
     async with serving(dispatch, socket_send_buffer_bytes=65536, **changed) as server:
         reader, writer = await server.connect()
@@ -90,7 +90,13 @@ def test_a_response_that_was_ready_early_waits_for_a_range(run: Any, file: OsFil
         late = asyncio.get_running_loop().create_future()
 
         def dispatch(context: RequestContext, body: memoryview) -> Any:
-            return [*answer(context), file.lend(0, len(CONTENT), CONTENT[:HEAD_BYTES])] if body == RANGE else answer(context, SMALL) if body else late
+            return (
+                [*answer(context), file.zero_copy_range(0, len(CONTENT), CONTENT[:HEAD_BYTES])]
+                if body == RANGE
+                else answer(context, SMALL)
+                if body
+                else late
+            )
 
         async with serving(dispatch, socket_send_buffer_bytes=65536) as server:
             reader, writer = await server.connect()
@@ -134,20 +140,20 @@ def test_a_range_outlives_its_file_and_its_descriptor(run: Any, file: OsFile, tm
 
 def test_unsent_ranges_keep_a_limited_number_of_files_open(run: Any, file: OsFile, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     gc.collect()
-    loans_max = len(file_ranges._loans) + 1
-    monkeypatch.setattr(file_ranges, "loans_max", lambda: loans_max)
+    pins_max = len(file_ranges._pins) + 1
+    monkeypatch.setattr(file_ranges, "pins_max", lambda: pins_max)
     monkeypatch.setattr(page_cache, "evict", lambda *_: True)
-    ranges: list[Any] = [file.lend(0, 1000, CONTENT[:HEAD_BYTES]) for _ in range(2)]
+    ranges: list[Any] = [file.zero_copy_range(0, 1000, CONTENT[:HEAD_BYTES]) for _ in range(2)]
     file.close()
 
     async def main() -> None:
         ours, theirs = socket.socketpair()
         with ours, theirs, closing(OsFiles().open(str(tmp_path / "log"))) as again:
             for each in ranges:
-                assert await again.is_in_flight(0) and again.lend(0, 1000, CONTENT[:HEAD_BYTES]) == b""
+                assert await again.is_in_flight(0) and again.zero_copy_range(0, 1000, CONTENT[:HEAD_BYTES]) == b""
                 assert [each.send(ours.fileno(), 600) for _ in range(2)] == [600, 400]
                 assert theirs.recv(1000, socket.MSG_WAITALL) == CONTENT[:1000]
-            assert not await again.is_in_flight(0) and isinstance(again.lend(0, 1000, CONTENT[:HEAD_BYTES]), FileRange)
+            assert not await again.is_in_flight(0) and isinstance(again.zero_copy_range(0, 1000, CONTENT[:HEAD_BYTES]), FileRange)
 
     run(main())
 
@@ -224,7 +230,7 @@ def test_a_slow_client_gets_its_response_although_no_descriptor_is_left(run: Any
 
 def test_the_cache_is_known_beyond_the_first_mapping(tmp_path: Path) -> None:
     with closing(OsFiles().open(str(tmp_path / "sparse"), create=True)) as file:
-        if not file.can_lend():
+        if not file.supports_zero_copy():
             pytest.skip("this file system lends nothing")
         positions = [(64 << 20) - 5000, 200 << 20, 0]
         for position in positions:

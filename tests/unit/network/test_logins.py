@@ -458,32 +458,32 @@ def test_the_syntax_of_jaas(text: str, options: dict[str, str] | None) -> None:
     assert parse_jaas(text) == options
 
 
-def hostile(chance: random.Random) -> bytes:
+def hostile(rng: random.Random) -> bytes:
     """A message of a client that is not logged in: parts of right ones, changed and mixed with chance bytes."""
-    api_key, version = chance.choice([(17, 0), (17, 1), (17, 2), (36, 0), (36, 2), (36, 9), (18, 3), (3, 0), (16, 0), (0, 9), (32001, 0), (-1, -1)])
-    header = struct.pack(">hhih", api_key, version, chance.getrandbits(31), 1) + b"c" + (b"\0" if (api_key, version) in ((36, 2), (18, 3)) else b"")
-    mechanism = chance.choice([b"PLAIN", b"SCRAM-SHA-256", b"SCRAM-SHA-512", b"\xff\xfe", b""])
-    text = chance.choice(
-        [b"\0bob\0x", b"n,,n=alice,r=abc", b"n,,n=a=2Cb,r=,tokenauth=true", b"c=biws,r=abc,p=AAAA", b"p=x,,", b"," * 50, chance.randbytes(40)]
+    api_key, version = rng.choice([(17, 0), (17, 1), (17, 2), (36, 0), (36, 2), (36, 9), (18, 3), (3, 0), (16, 0), (0, 9), (32001, 0), (-1, -1)])
+    header = struct.pack(">hhih", api_key, version, rng.getrandbits(31), 1) + b"c" + (b"\0" if (api_key, version) in ((36, 2), (18, 3)) else b"")
+    mechanism = rng.choice([b"PLAIN", b"SCRAM-SHA-256", b"SCRAM-SHA-512", b"\xff\xfe", b""])
+    text = rng.choice(
+        [b"\0bob\0x", b"n,,n=alice,r=abc", b"n,,n=a=2Cb,r=,tokenauth=true", b"c=biws,r=abc,p=AAAA", b"p=x,,", b"," * 50, rng.randbytes(40)]
     )
-    body = chance.choice(
+    body = rng.choice(
         [
             struct.pack(">h", len(mechanism)) + mechanism,
             struct.pack(">i", len(text)) + text,
             bytes([len(text) + 1]) + text + b"\0",
-            chance.randbytes(9),
+            rng.randbytes(9),
         ]
     )
     content = bytearray(header + body)
-    if chance.random() < 0.3:
-        content[chance.randrange(len(content))] = chance.getrandbits(8)
-    size = len(content) if chance.random() < 0.9 else chance.choice([0, 3, 2**31 - 1, -1, len(content) + 5])
+    if rng.random() < 0.3:
+        content[rng.randrange(len(content))] = rng.getrandbits(8)
+    size = len(content) if rng.random() < 0.9 else rng.choice([0, 3, 2**31 - 1, -1, len(content) + 5])
     return struct.pack(">i", size) + bytes(content)
 
 
 def test_nothing_that_a_stranger_sends_disturbs_others(run: Any, caplog: pytest.LogCaptureFixture) -> None:
     seed = SEED
-    chance = random.Random(seed)
+    rng = random.Random(seed)
 
     async def main() -> None:
         async with serving() as server:
@@ -491,8 +491,8 @@ def test_nothing_that_a_stranger_sends_disturbs_others(run: Any, caplog: pytest.
             for _ in range(300):
                 client = await raw(server)
                 with contextlib.suppress(ConnectionError):
-                    for _ in range(chance.randint(1, 4)):
-                        client.writer.write(hostile(chance))
+                    for _ in range(rng.randint(1, 4)):
+                        client.writer.write(hostile(rng))
                     client.writer.write_eof()
                     assert await client.read_all() is not None
                 client.writer.close()

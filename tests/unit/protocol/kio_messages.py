@@ -17,45 +17,45 @@ _INTEGERS = {"int8": 8, "int16": 16, "int32": 32, "int64": 64}
 _CODES = tuple(ErrorCode)
 
 
-def value_of(spec: FieldSpec, chance: random.Random) -> Any:
+def value_of(spec: FieldSpec, rng: random.Random) -> Any:
     """Return a random value for a field. Null, empty and default values are frequent."""
-    if spec.tag is not None and chance.random() < 0.3:
+    if spec.tag is not None and rng.random() < 0.3:
         return spec.default
-    if spec.is_nullable and spec.kafka_type not in ("uuid", "datetime_i64") and spec.tag is None and chance.random() < 0.3:
+    if spec.is_nullable and spec.kafka_type not in ("uuid", "datetime_i64") and spec.tag is None and rng.random() < 0.3:
         return None
     if spec.is_array:
-        return tuple(_one(spec, chance) for _ in range(chance.randrange(4)))
-    return _one(spec, chance)
+        return tuple(_one(spec, rng) for _ in range(rng.randrange(4)))
+    return _one(spec, rng)
 
 
-def _one(spec: FieldSpec, chance: random.Random) -> Any:
+def _one(spec: FieldSpec, rng: random.Random) -> Any:
     if spec.struct is not None:
-        return message(spec.struct, chance)
+        return message(spec.struct, rng)
     kind = spec.kafka_type
     if kind in _INTEGERS:
         bits = _INTEGERS[kind] - 1
-        return chance.choice((0, -1, 1, (1 << bits) - 1, -(1 << bits), chance.randrange(1 << bits)))
+        return rng.choice((0, -1, 1, (1 << bits) - 1, -(1 << bits), rng.randrange(1 << bits)))
     if kind == "string":
-        return "".join(chance.choice("aé→\U0001f600.-") for _ in range(chance.choice((0, 1, 5, 200))))
+        return "".join(rng.choice("aé→\U0001f600.-") for _ in range(rng.choice((0, 1, 5, 200))))
     if kind in ("bytes", "records"):
-        return chance.randbytes(chance.choice((0, 1, 127, 128, 3000)))
+        return rng.randbytes(rng.choice((0, 1, 127, 128, 3000)))
     if kind == "uuid":
-        return uuid.UUID(int=chance.choice((0, chance.getrandbits(128))))
+        return uuid.UUID(int=rng.choice((0, rng.getrandbits(128))))
     if kind == "datetime_i64":
-        return chance.choice((-1 if spec.is_nullable else 0, 0, 1_700_000_000_123))
+        return rng.choice((-1 if spec.is_nullable else 0, 0, 1_700_000_000_123))
     return {
-        "bool": lambda: chance.random() < 0.5,
-        "error_code": lambda: chance.choice(_CODES),
-        "timedelta_i32": lambda: chance.choice((-1, 0, 30_000, (1 << 31) - 1)),
-        "timedelta_i64": lambda: chance.choice((-1, 0, 7 * 86_400_000)),
-        "uint16": lambda: chance.randrange(1 << 16),
-        "float64": lambda: chance.choice((0.0, -1.5, 1e300)),
+        "bool": lambda: rng.random() < 0.5,
+        "error_code": lambda: rng.choice(_CODES),
+        "timedelta_i32": lambda: rng.choice((-1, 0, 30_000, (1 << 31) - 1)),
+        "timedelta_i64": lambda: rng.choice((-1, 0, 7 * 86_400_000)),
+        "uint16": lambda: rng.randrange(1 << 16),
+        "float64": lambda: rng.choice((0.0, -1.5, 1e300)),
     }[kind]()
 
 
-def message(schema: MessageSchema, chance: random.Random) -> dict[str, Any]:
+def message(schema: MessageSchema, rng: random.Random) -> dict[str, Any]:
     """Return values for all fields of a message or structure."""
-    return {name: value_of(spec, chance) for name, spec in schema.specs.items()}
+    return {name: value_of(spec, rng) for name, spec in schema.specs.items()}
 
 
 def imported(entity: type) -> type:

@@ -77,10 +77,10 @@ def test_decompressing_any_bytes_raises_no_other_error(data: bytes, compression:
 
 @pytest.mark.parametrize("compression", [kind for kind in Compression if kind])
 def test_random_bytes_are_reported_as_corrupt(compression: Compression) -> None:
-    chance = random.Random(1)
+    rng = random.Random(1)
     for size_bytes in range(20, 200):
         with pytest.raises(CorruptMessage):
-            decompress(chance.randbytes(size_bytes), compression)
+            decompress(rng.randbytes(size_bytes), compression)
 
 
 def test_bare_snappy_is_read() -> None:

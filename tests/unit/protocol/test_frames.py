@@ -31,10 +31,10 @@ def feed(buffer: FrameBuffer, content: bytes, sizes: list[int], copied: Callable
 
 def test_frames_in_any_pieces() -> None:
     for seed in range(60):
-        chance = random.Random(seed)
-        frames = [chance.randbytes(chance.choice((0, 1, 3, 100, 20_000, 70_000, 200_000))) for _ in range(12)]
+        rng = random.Random(seed)
+        frames = [rng.randbytes(rng.choice((0, 1, 3, 100, 20_000, 70_000, 200_000))) for _ in range(12)]
         content = b"".join(frame_prefix([frame]) + frame for frame in frames)
-        sizes = [chance.choice((1, 2, 5, 1000, 65_536, 100_000)) for _ in range(5)]
+        sizes = [rng.choice((1, 2, 5, 1000, 65_536, 100_000)) for _ in range(5)]
         if max(sizes) < 1000:
             sizes.append(50_000)
         buffer = FrameBuffer(1_000_000)

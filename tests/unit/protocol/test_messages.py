@@ -168,11 +168,11 @@ def test_librdkafkas_request_for_all_topics_is_understood() -> None:
 def test_random_bytes_are_malformed_or_decoded() -> None:
     refused = 0
     for seed in range(300):
-        chance = random.Random(seed)
-        api_key, (low, high) = chance.choice(ALL)
-        body = chance.randbytes(chance.randrange(80))
+        rng = random.Random(seed)
+        api_key, (low, high) = rng.choice(ALL)
+        body = rng.randbytes(rng.randrange(80))
         try:
-            messages.decode_request(api_key, chance.randint(low, high), body)
+            messages.decode_request(api_key, rng.randint(low, high), body)
         except MalformedFrame:
             refused += 1
         except Exception as error:

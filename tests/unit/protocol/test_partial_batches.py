@@ -18,14 +18,14 @@ from raftlog.protocol.partial_batches import content_of, place_records, with_rec
 SIZE_BYTES_MAX = 1 << 20
 
 
-def random_records(chance: random.Random, count: int) -> list[Record]:
+def random_records(rng: random.Random, count: int) -> list[Record]:
     return [
         Record(
             index,
-            1_700_000_000_000 + chance.randint(-(10**9), 10**9),
-            None if chance.random() < 0.1 else chance.randbytes(chance.choice((0, 1, 8, 70, 200))),
-            None if chance.random() < 0.3 else chance.randbytes(chance.choice((0, 1, 100, 9000))),
-            tuple((f"h{number}", chance.randbytes(3)) for number in range(chance.randint(0, 2))),
+            1_700_000_000_000 + rng.randint(-(10**9), 10**9),
+            None if rng.random() < 0.1 else rng.randbytes(rng.choice((0, 1, 8, 70, 200))),
+            None if rng.random() < 0.3 else rng.randbytes(rng.choice((0, 1, 100, 9000))),
+            tuple((f"h{number}", rng.randbytes(3)) for number in range(rng.randint(0, 2))),
         )
         for index in range(count)
     ]
@@ -34,12 +34,12 @@ def random_records(chance: random.Random, count: int) -> list[Record]:
 @pytest.mark.parametrize("compression", list(Compression))
 @pytest.mark.parametrize("stamped", [False, True])
 def test_kept_records_do_not_change(compression: Compression, stamped: bool) -> None:
-    chance = random.Random(f"{compression} {stamped}")
+    rng = random.Random(f"{compression} {stamped}")
     for _ in range(30):
-        records = random_records(chance, chance.randint(1, 12))
+        records = random_records(rng, rng.randint(1, 12))
         batch = encode_batch(
             records,
-            base_offset=chance.randint(0, 2**40),
+            base_offset=rng.randint(0, 2**40),
             leader_epoch=7,
             producer_id=9,
             producer_epoch=2,
@@ -54,7 +54,7 @@ def test_kept_records_do_not_change(compression: Compression, stamped: bool) -> 
         assert [(record.offset, record.key, record.has_value) for record in placed] == [
             (record.offset, record.key, record.value is not None) for record in whole
         ]
-        places = sorted(chance.sample(range(len(placed)), chance.randint(1, len(placed))))
+        places = sorted(rng.sample(range(len(placed)), rng.randint(1, len(placed))))
         for horizon_ms in (None, 1_900_000_000_000):
             left = with_records(header, content, [placed[place] for place in places], delete_horizon_ms=horizon_ms)
             assert decode_batch(left) == [whole[place] for place in places]

@@ -195,12 +195,12 @@ def test_incomplete_messages_are_malformed_and_extra_bytes_are_ignored(api_key: 
 def test_random_bytes_are_malformed_or_parsed() -> None:
     refused: Counter[object] = Counter()
     for seed in range(2000):
-        chance = random.Random(seed)
-        body = memoryview(chance.randbytes(chance.randrange(120)))
+        rng = random.Random(seed)
+        body = memoryview(rng.randbytes(rng.randrange(120)))
         for parse, *version in (
             (fetch.parse_fetch_response,),
-            (produce.parse_produce_request, chance.randint(3, 13)),
-            (fetch.parse_fetch_request, chance.randint(4, 18)),
+            (produce.parse_produce_request, rng.randint(3, 13)),
+            (fetch.parse_fetch_request, rng.randint(4, 18)),
         ):
             try:
                 parse(body, *version)

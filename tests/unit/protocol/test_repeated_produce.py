@@ -44,25 +44,25 @@ def found_in(repeated: RepeatedRequest, frame: bytes) -> tuple[int, list[tuple[i
 @pytest.mark.parametrize("batches", [1, 3])
 @pytest.mark.parametrize("version", VERSIONS)
 def test_finds_what_the_parser_finds(version: int, batches: int) -> None:
-    chance = random.Random(version)
+    rng = random.Random(version)
     repeated = remembered(request_of(version, 1, [5] * batches), version)
     for number in range(50):
-        sizes = [chance.choice((0, 50, 60, 70, 200, 16_300, 16_400, 40_000)) for _ in range(batches)]
-        frame = request_of(version, number, sizes, first_index=chance.randrange(-1, 100_000))
+        sizes = [rng.choice((0, 50, 60, 70, 200, 16_300, 16_400, 40_000)) for _ in range(batches)]
+        frame = request_of(version, number, sizes, first_index=rng.randrange(-1, 100_000))
         body = memoryview(frame)[parse_request_header(frame).body_offset :]
         assert found_in(repeated, frame) == (number, [item for _, items in parse_produce_request(body, version).topics for item in items])
 
 
 @pytest.mark.parametrize("version", VERSIONS)
 def test_a_request_with_another_constant_byte_is_not_taken(version: int) -> None:
-    chance = random.Random(version)
+    rng = random.Random(version)
     frame = request_of(version, 1, [30, 200, 30])
     repeated = remembered(frame, version)
     before = found_in(repeated, frame)
     assert before is not None
     for _ in range(300):
         changed = bytearray(frame)
-        changed[chance.randrange(len(frame))] ^= 1 << chance.randrange(8)
+        changed[rng.randrange(len(frame))] ^= 1 << rng.randrange(8)
         found = found_in(repeated, bytes(changed))
         if found is not None:  # The change is in the correlation id, in an index or in the records.
             assert found != before
@@ -83,14 +83,14 @@ def test_the_response_is_the_encoder_s(version: int) -> None:
 
 
 def test_a_sole_batch_is_one_that_validate_accepts() -> None:
-    chance = random.Random(5)
+    rng = random.Random(5)
     batch = encode_batch([Record(0, 1, b"k", b"value")] * 3, producer_id=7, producer_epoch=0, base_sequence=4)
     for _ in range(500):
         changed = bytearray(batch)
-        changed[chance.randrange(len(batch))] ^= 1 << chance.randrange(8)
-        if chance.random() < 0.5:  # Only the content of the header counts, not the CRC.
+        changed[rng.randrange(len(batch))] ^= 1 << rng.randrange(8)
+        if rng.random() < 0.5:  # Only the content of the header counts, not the CRC.
             struct.pack_into(">I", changed, 17, crc32c(memoryview(changed)[21:]))
-        if chance.random() < 0.1:
+        if rng.random() < 0.1:
             changed += batch
         try:
             headers = validate(changed, batch_bytes_max=1 << 20)

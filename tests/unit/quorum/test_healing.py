@@ -50,7 +50,7 @@ def surveyed(files: MemoryFiles) -> Survey:
 
 
 def heal(files: MemoryFiles, voters: VoterSet = THREE) -> None:
-    healing = Healing(files, DIRECTORY, node_id=1, listed=voters, chance=random.Random(2), wall_ms=lambda: 5)
+    healing = Healing(files, DIRECTORY, node_id=1, listed=voters, rng=random.Random(2), wall_ms=lambda: 5)
     at_once(healing.run(data_directory="/d"))
 
 

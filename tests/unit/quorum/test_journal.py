@@ -179,18 +179,18 @@ def test_truncation_at_any_place(position: int, synced: bool) -> None:
 
 def test_after_any_crash_all_synced_entries_are_read_again() -> None:
     for seed in range(200):
-        chance = random.Random(seed)
+        rng = random.Random(seed)
         files = MemoryFiles()
-        journal = opened(files, segment_bytes=chance.choice((100, 1000)))
-        fill(journal, chance.randint(0, 6), term=1)
+        journal = opened(files, segment_bytes=rng.choice((100, 1000)))
+        fill(journal, rng.randint(0, 6), term=1)
         synced = list(journal.entries)
-        journal.truncate_from(max(1, len(synced) - chance.randint(0, 2)))
+        journal.truncate_from(max(1, len(synced) - rng.randint(0, 2)))
         kept = len(journal.entries)
-        for _ in range(chance.randint(0, 3)):
-            journal.add(propose_command([b"x" * chance.randint(1, 900)], epoch=2, now_ms=0), journal.last_index + 1, 2)
+        for _ in range(rng.randint(0, 3)):
+            journal.add(propose_command([b"x" * rng.randint(1, 900)], epoch=2, now_ms=0), journal.last_index + 1, 2)
 
-        def fail(operation: str, path: str, chance: random.Random = chance) -> None:
-            if operation in ("sync", "sync_directory") and chance.random() < 0.5:
+        def fail(operation: str, path: str, rng: random.Random = rng) -> None:
+            if operation in ("sync", "sync_directory") and rng.random() < 0.5:
                 raise RuntimeError("power")
 
         files.on_operation = fail
@@ -201,7 +201,7 @@ def test_after_any_crash_all_synced_entries_are_read_again() -> None:
         except RuntimeError:
             pass
         files.on_operation = None
-        files.crash(chance)
+        files.crash(rng)
         again = opened(files)
         assert len(again.entries) >= kept, f"seed {seed}"
         assert again.entries == written[: len(again.entries)], f"seed {seed}"

@@ -76,15 +76,15 @@ def test_round_trip(message: dict[str, object]) -> None:
 
 @given(MESSAGES, st.integers(0, 2**32))
 def test_damage_is_malformed_or_another_message(message: dict[str, object], seed: int) -> None:
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     frame = bytearray(FrameSender(5).encode(message))
-    fate = chance.random()
+    fate = rng.random()
     if fate < 0.4:
-        del frame[chance.randrange(len(frame)) :]
+        del frame[rng.randrange(len(frame)) :]
     elif fate < 0.8:
-        frame[chance.randrange(len(frame))] ^= 1 << chance.randrange(8)
+        frame[rng.randrange(len(frame))] ^= 1 << rng.randrange(8)
     else:
-        frame += bytes(chance.randint(1, 20))
+        frame += bytes(rng.randint(1, 20))
     try:
         decoded = FrameReceiver(5).decode(bytes(frame))
     except MalformedMessage:

@@ -89,7 +89,7 @@ class Bench:
             send=lambda peer, message: self.sent.append(Sent(node_id, peer, message)),
             now_s=lambda: self.now_s,
             wall_ms=lambda: int(self.now_s * 1000),
-            chance=random.Random(node_id),
+            rng=random.Random(node_id),
             timing=Timing.of(1000),
             sizes=self.sizes,
             guards=self.guards,

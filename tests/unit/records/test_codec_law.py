@@ -40,9 +40,9 @@ def codec_of(kind: str, text: str) -> Codec:
     return Codec(lambda _id: Schema(kind, text, {}))
 
 
-def damaged(chance: Random, data: bytes) -> bytes:
-    place = chance.randrange(5, len(data) + 1)
-    return data[:place] + chance.randbytes(chance.randrange(3)) + data[place + chance.randrange(3) :]
+def damaged(rng: Random, data: bytes) -> bytes:
+    place = rng.randrange(5, len(data) + 1)
+    return data[:place] + rng.randbytes(rng.randrange(3)) + data[place + rng.randrange(3) :]
 
 
 def is_refused(codec: Any, data: bytes) -> bool:
@@ -56,14 +56,14 @@ def is_refused(codec: Any, data: bytes) -> bool:
 
 @pytest.mark.parametrize("seed", seeds(100, short=1, long=30))
 def test_avro(seed: int) -> None:
-    chance, refused = Random(seed), 0
+    rng, refused = Random(seed), 0
     for _ in range(20):
-        schema, part = AvroSchema(chance), chance.choice(("key", "value"))
+        schema, part = AvroSchema(rng), rng.choice(("key", "value"))
         serialize, codec = AvroSerializer(client(), Stored(schema.text, "AVRO"), conf=BY_TOPIC), codec_of("AVRO", schema.text)
         for _ in range(10):
             data = serialize(schema.value(), SerializationContext("t", part))
             assert again(codec, data, part) == data, (schema.text, codec.decode(data))
-            refused += is_refused(codec, damaged(chance, data))
+            refused += is_refused(codec, damaged(rng, data))
     assert refused
 
 
@@ -75,15 +75,15 @@ def is_counted_alike(message: Any) -> bool:
 
 @pytest.mark.parametrize("seed", seeds(60, short=1, long=20))
 def test_protobuf(seed: int) -> None:
-    chance, refused = Random(seed), 0
+    rng, refused = Random(seed), 0
     for _ in range(5):
-        text = protobuf_schema(chance)
+        text = protobuf_schema(rng)
         pool, codec = Protobuf(text, {}).pool(), codec_of("PROTOBUF", text)
         for name in (f"shop.M{index}{inner}" for index in range(3) for inner in ("", ".Inner")):
-            kind, part = GetMessageClass(pool.FindMessageTypeByName(name)), chance.choice(("key", "value"))
+            kind, part = GetMessageClass(pool.FindMessageTypeByName(name)), rng.choice(("key", "value"))
             serialize = ProtobufSerializer(kind, client(), BY_TOPIC)
             for _ in range(10):
-                message = fill(chance, kind())
+                message = fill(rng, kind())
                 data = serialize(message, SerializationContext("t", part))
                 start = len(data) - message.ByteSize()
                 if is_counted_alike(kind.DESCRIPTOR):
@@ -98,19 +98,19 @@ def test_protobuf(seed: int) -> None:
                     assert written[: start - 1] == data[: start - 1] and codec.decode(written) == codec.decode(data)
                 found = kind.FromString(written[start:])
                 assert found.SerializeToString(deterministic=True) == message.SerializeToString(deterministic=True), (text, codec.decode(data))
-                refused += is_refused(codec, damaged(chance, data))
+                refused += is_refused(codec, damaged(rng, data))
     assert refused
 
 
 @pytest.mark.parametrize("seed", seeds(20, short=1, long=10))
 def test_protobuf_is_shown_in_its_own_mapping(seed: int) -> None:
     """Wherever the library's JSON keeps the message, ours is the same."""
-    chance, compared = Random(seed), 0
+    rng, compared = Random(seed), 0
     for _ in range(10):
-        text = protobuf_schema(chance)
+        text = protobuf_schema(rng)
         pool, codec = Protobuf(text, {}).pool(), codec_of("PROTOBUF", text)
         kind = GetMessageClass(pool.FindMessageTypeByName("shop.M0"))
-        for message in (fill(chance, kind()) for _ in range(10)):
+        for message in (fill(rng, kind()) for _ in range(10)):
             shown = codec.decode(b"\0\0\0\0\1\0" + message.SerializeToString())
             with suppress(json_format.Error, TypeError, ValueError):
                 options = {"preserving_proto_field_name": True, "always_print_fields_with_no_presence": True, "descriptor_pool": pool}
@@ -123,11 +123,11 @@ def test_protobuf_is_shown_in_its_own_mapping(seed: int) -> None:
 
 @pytest.mark.parametrize("seed", seeds(20, short=1, long=10))
 def test_json_schema(seed: int) -> None:
-    chance = Random(seed)
+    rng = Random(seed)
     for _ in range(20):
-        schema, part = json_schema(chance) | {"title": "T"}, chance.choice(("key", "value"))
+        schema, part = json_schema(rng) | {"title": "T"}, rng.choice(("key", "value"))
         serialize, codec = JSONSerializer(json.dumps(schema), client(), conf=BY_TOPIC), codec_of("JSON", json.dumps(schema))
-        for value in (json_value(chance, schema) for _ in range(5)):
+        for value in (json_value(rng, schema) for _ in range(5)):
             if value is not None:  # The serializer makes a tombstone of it.
                 written = again(codec, serialize(value, SerializationContext("t", part)), part)
                 assert repr(json.loads(written[5:])) == repr(value), schema

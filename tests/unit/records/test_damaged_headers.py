@@ -48,7 +48,7 @@ class Broker:
         self._requests: list[Request] = []
         self.send = self._requests.append
         self.now_s = 0.0
-        monkeypatch.setattr(fetcher, "Links", lambda _session: self)
+        monkeypatch.setattr(fetcher, "BrokerThreads", lambda _session: self)
         for module in (fetcher, leaders, reader):
             monkeypatch.setattr(module, "time", Fields(monotonic=lambda: self.now_s))
 

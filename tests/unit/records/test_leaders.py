@@ -15,7 +15,7 @@ from raftlog.ids import NO_UUID, TopicPartition
 from raftlog.protocol.batches import Record, encode_batch
 from raftlog.records.fetching import fetcher, leaders
 from raftlog.records.fetching.broker_threads import Request
-from raftlog.records.fetching.fetcher import Doubted, Fetcher, Lost, Recreated
+from raftlog.records.fetching.fetcher import Fetcher, Lost, Recreated, SuspectedTruncation
 
 KEY = TopicPartition("t", 0)
 OLD, NEW = UUID(int=1), UUID(int=2)
@@ -29,7 +29,7 @@ class Script:
         self._open: list[Request] = []
         self._answers: list[tuple[Request, Any]] = []
         self.send = self._open.append
-        monkeypatch.setattr(fetcher, "Links", lambda _session: self)
+        monkeypatch.setattr(fetcher, "BrokerThreads", lambda _session: self)
         monkeypatch.setattr(leaders, "RETRY_PAUSE_S", 0)
         self.fetcher = Fetcher(SESSION, ["t"], is_committed=False, on_outage=lambda: None)
         self.fetcher.assign({KEY: (offset, epoch)}, {})
@@ -139,7 +139,7 @@ def test_a_committed_epoch_does_not_move_a_group_but_is_reported_once(monkeypatc
     assert script.fetched(diverging=Fields(epoch=0, end_offset=3), end=high_watermark) is None
     assert script.fetched(Code.OFFSET_NOT_AVAILABLE) is None
     script.metadata(leader=2, epoch=6)
-    assert script.fetched() == Doubted(KEY, 10, 3)
+    assert script.fetched() == SuspectedTruncation(KEY, 10, 3)
     assert script.fetched() is None
     assert script.fetches() == [(2, 6, 10)]
 
@@ -157,7 +157,7 @@ def test_a_leader_that_lacks_the_committed_epoch_is_reported_without_a_place(mon
     script = Script(monkeypatch, epoch=1)
     script.metadata(leader=1, epoch=2)
     script.fetched(diverging=Fields(epoch=0, end_offset=end_offset))
-    assert script.fetched() == Doubted(KEY, 10, EARLIEST)
+    assert script.fetched() == SuspectedTruncation(KEY, 10, EARLIEST)
 
 
 @pytest.mark.parametrize("end_offset", [7, 15])
@@ -166,7 +166,7 @@ def test_a_leader_that_lacks_the_epoch_of_the_last_batch_is_reported(monkeypatch
     script.metadata(leader=1, epoch=1)
     script.fetched(records=encode_batch([Record(0, 0, None, b"v")], base_offset=10, leader_epoch=1), end=12)
     found = script.fetched(diverging=Fields(epoch=0, end_offset=end_offset)) or script.fetched(end=15)
-    assert found == (Lost(KEY, 7, EARLIEST) if end_offset == 7 else Doubted(KEY, 11, EARLIEST))
+    assert found == (Lost(KEY, 7, EARLIEST) if end_offset == 7 else SuspectedTruncation(KEY, 11, EARLIEST))
 
 
 @pytest.mark.parametrize(("epoch", "end_offset", "found"), [(1, 3, Lost(KEY, 3, 3)), (0, 3, Lost(KEY, 3, 3)), (0, 10, None), (0, 15, None)])

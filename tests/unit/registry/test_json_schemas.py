@@ -86,16 +86,16 @@ def test_patterns_are_those_of_ecma_262(pattern: str, matching: str, other: str)
 
 
 def test_random_patterns_match_as_in_python() -> None:
-    chance = random.Random(1)
+    rng = random.Random(1)
 
     def pattern(depth: int) -> str:
         if not depth:
-            return chance.choice(["a", "b", ".", "[^a]", "^", "$", r"\b", "(?<=a)", "(?<!b)"])
-        form = chance.choice(["{}{}", "(?:{}|{})", "(?:{})*{}", "(?:{}){{1,2}}{}", "(?={}){}", "{}(?!{})", "(?:{})?{}"])
+            return rng.choice(["a", "b", ".", "[^a]", "^", "$", r"\b", "(?<=a)", "(?<!b)"])
+        form = rng.choice(["{}{}", "(?:{}|{})", "(?:{})*{}", "(?:{}){{1,2}}{}", "(?={}){}", "{}(?!{})", "(?:{})?{}"])
         return form.format(pattern(depth - 1), pattern(depth - 1))
 
     for _ in range(300):
-        source, text = pattern(3), "".join(chance.choices("ab ", k=chance.randint(1, 6)))
+        source, text = pattern(3), "".join(rng.choices("ab ", k=rng.randint(1, 6)))
         assert Matcher(Work("", 0)).search(source, text) == bool(re.search(source, text)), (source, text)
 
 

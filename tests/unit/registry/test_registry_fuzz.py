@@ -38,15 +38,15 @@ REQUESTS = [
 
 class Generator:
     def __init__(self, seed: int) -> None:
-        self.chance = random.Random(seed)
-        self.pick = self.chance.choice
+        self.rng = random.Random(seed)
+        self.pick = self.rng.choice
 
     def is_one_in(self, count: int) -> bool:
-        return self.chance.randrange(count) == 0
+        return self.rng.randrange(count) == 0
 
     def anything(self, depth: int = 0) -> Any:
         if depth < 3 and self.is_one_in(3):
-            values = [self.anything(depth + 1) for _ in range(self.chance.randrange(3))]
+            values = [self.anything(depth + 1) for _ in range(self.rng.randrange(3))]
             return values if self.is_one_in(2) else {self.pick(KEYS): value for value in values}
         return self.pick([*TEXTS, *NUMBERS, None, True, False, "\ud800"])
 
@@ -60,7 +60,7 @@ class Generator:
         return self.anything()
 
     def schema(self) -> dict[str, Any]:
-        kind, names = self.pick(["AVRO", "AVRO", "JSON", "PROTOBUF"]), self.chance.sample("wxyz", self.chance.randrange(3))
+        kind, names = self.pick(["AVRO", "AVRO", "JSON", "PROTOBUF"]), self.rng.sample("wxyz", self.rng.randrange(3))
         needs = [{"name": "R0", "subject": self.pick(SUBJECTS), "version": self.pick([1, 2, -1])}] if self.is_one_in(5) else []
         if kind == "PROTOBUF":
             fields = "".join(f"{self.pick(['int32', 'string', 'map<string, M>'])} {name} = {ord(name)}; " for name in names)
@@ -72,7 +72,7 @@ class Generator:
             schema = record if kind == "AVRO" else {"type": "object", "properties": chosen}
             text = json.dumps(self.damaged(schema) if self.is_one_in(4) else schema, indent=self.pick([None, 1]))
         if self.is_one_in(12):
-            cut = self.chance.randrange(len(text))
+            cut = self.rng.randrange(len(text))
             text = text[:cut] + self.pick(TEXTS) + text[cut + self.pick([0, 1, 5]) :]
         more = {"metadata": self.metadata(), "ruleSet": self.rules(), "id": self.pick(NUMBERS), "version": self.pick(NUMBERS)}
         return {"schema": text, "schemaType": kind, "references": needs} | {name: value for name, value in more.items() if self.is_one_in(8)}
@@ -101,7 +101,7 @@ class Generator:
             given = self.schema() if method == "POST" else {"mode": self.pick(MODES)} if "mode" in pattern else self.settings()
             body = json.dumps(self.damaged(given) if self.is_one_in(5) else given).encode()
             if self.is_one_in(30):
-                body = body[: self.chance.randrange(len(body))] + self.chance.randbytes(2)
+                body = body[: self.rng.randrange(len(body))] + self.rng.randbytes(2)
         return self.pick(["PATCH", "GET", "DELETE"]) if self.is_one_in(50) else method, f"{context}{path}?{query}", body
 
 

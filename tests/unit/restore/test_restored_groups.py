@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from uuid import UUID
 
-from raftlog.core.archive.segments import RemoteName
+from raftlog.core.archive.segments import ArchiveName
 from raftlog.core.coordinators.groups import codec
 from raftlog.core.coordinators.groups.classic.records import GroupKey, GroupValue, MemberValue
 from raftlog.core.coordinators.groups.consumer import records as consumer
@@ -20,7 +20,7 @@ from raftlog.restore.groups import GroupLog, MovedGroup, RestoredGroups, restore
 
 NOW_MS = 10**12
 ORDERS, GONE = UUID(int=7), UUID(int=8)
-ENDS = {RemoteName("orders", ORDERS, number): range(100) for number in range(2)}
+ENDS = {ArchiveName("orders", ORDERS, number): range(100) for number in range(2)}
 
 
 def batch(key, value, producer_id: int = -1) -> bytes:

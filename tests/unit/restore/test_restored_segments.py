@@ -16,7 +16,7 @@ import pytest
 from raftlog.core.archive.moments import Cut, MomentId
 from raftlog.core.archive.objects import BLOCK_BYTES, INDEXES, LOG, MANIFEST, Indexes, Manifest, encode_objects, key_of
 from raftlog.core.archive.progress import Position
-from raftlog.core.archive.segments import RemoteName, RemoteSegment
+from raftlog.core.archive.segments import ArchiveName, RemoteSegment
 from raftlog.core.log.checkpoint_text import format_checkpoint
 from raftlog.core.log.producers import ProducerStates
 from raftlog.errors import StoreError
@@ -31,7 +31,7 @@ from raftlog.restore.sources import salvage, salvage_changed
 from raftlog.slices import at_once
 from raftlog.storage.stores.directory import DirectoryStore
 
-NAME = RemoteName("orders", UUID(int=1000), 0)
+NAME = ArchiveName("orders", UUID(int=1000), 0)
 
 
 def numbered(batch: bytes, offset: int, epoch: int = 0) -> bytes:

@@ -9,7 +9,7 @@ from uuid import UUID
 
 import pytest
 
-from raftlog.core.archive.segments import RemoteName
+from raftlog.core.archive.segments import ArchiveName
 from raftlog.core.coordinators.groups import codec
 from raftlog.core.coordinators.groups.records import CoordinatorRecord, OffsetKey, OffsetValue
 from raftlog.core.coordinators.transactions import records
@@ -20,7 +20,7 @@ from raftlog.protocol.batches import Record, decode_batch, decode_records, encod
 from raftlog.protocol.control_records import ControlType, control_type_of, encode_end_marker
 from raftlog.restore.groups import GroupLog, restore_groups
 from raftlog.restore.rewinds import rewind_groups
-from raftlog.restore.transactions import SKEW_MS_MAX, ArchivedEnd, CoordinatorCopy, LastTransactions, abort_markers, producers_of
+from raftlog.restore.transactions import SKEW_MS_MAX, ArchivedEnd, CoordinatorBackup, LastTransactions, abort_markers, producers_of
 from tests.seeds import seeds
 
 OFFSETS, STATE = TopicPartition(GROUP_METADATA_TOPIC, 0), TopicPartition(TRANSACTION_STATE_TOPIC, 0)
@@ -41,17 +41,17 @@ class Model:
     """Each log has a clock of its own. Each producer has a group of its own."""
 
     def __init__(self, seed: int, *, is_quiet: bool = False) -> None:
-        self.chance = chance = Random(seed)
+        self.rng = rng = Random(seed)
         self.now_ms = START_MS
         self.logs: dict[TopicPartition, list[tuple[int, bytes]]] = {one: [] for one in (*OUTPUTS, OFFSETS, STATE)}
-        self.skews_ms = {one: chance.choice((0, SKEW_MS_MAX, chance.randrange(SKEW_MS_MAX))) for one in self.logs}
+        self.skews_ms = {one: rng.choice((0, SKEW_MS_MAX, rng.randrange(SKEW_MS_MAX))) for one in self.logs}
         self.committed: list[Committed] = []
-        self.versions = [chance.choice((0, 2)) for _ in range(3)]
+        self.versions = [rng.choice((0, 2)) for _ in range(3)]
         running = [self.produce(producer_id, version) for producer_id, version in enumerate(self.versions)]
-        step_ms = chance.choice((2, 50, 400))
+        step_ms = rng.choice((2, 50, 400))
         while running:
-            self.now_ms += chance.randrange(step_ms) if chance.random() < 0.98 else 3000
-            if next(one := chance.choice(running), "ended"):
+            self.now_ms += rng.randrange(step_ms) if rng.random() < 0.98 else 3000
+            if next(one := rng.choice(running), "ended"):
                 running.remove(one)
         self.now_ms += 2 * SKEW_MS_MAX + 1 if is_quiet else 0
 
@@ -68,17 +68,17 @@ class Model:
         return state
 
     def produce(self, producer_id: int, version: int) -> Iterator[None]:
-        chance = self.chance
+        rng = self.rng
         state = self.store(Transaction(producer_id=producer_id, epoch=0, timeout_ms=1, updated_ms=self.clock(STATE)))
         for number in range(1, 13):
-            partitions = chance.sample([*OUTPUTS, OFFSETS], chance.randint(1, 4))
-            record = Record(0, chance.randrange(2 * START_MS), *codec.encode(offset_record(producer_id, number)))
+            partitions = rng.sample([*OUTPUTS, OFFSETS], rng.randint(1, 4))
+            record = Record(0, rng.randrange(2 * START_MS), *codec.encode(offset_record(producer_id, number)))
             for one in partitions:
                 state = self.store(state.extended(frozenset({one}), client_version=version, now_ms=self.clock(STATE)))
                 yield
                 self.append(one, encode_batch([record], producer_id=producer_id, producer_epoch=state.epoch, base_sequence=0, transactional=True))
                 yield
-            is_committed = chance.random() < 0.8
+            is_committed = rng.random() < 0.8
             state = state.prepared(committed=is_committed, is_bumped=version == 2, client_version=version, new_id=None, now_ms=self.clock(STATE))
             commit = Committed(producer_id, number, state.updated_ms, partitions)
             self.committed += [commit] * is_committed
@@ -89,22 +89,22 @@ class Model:
                 commit.markers[one] = self.append(one, marker)
             yield
             state = self.store(state.completed(self.clock(STATE)))
-            if chance.random() < 0.1:
+            if rng.random() < 0.1:
                 state = self.store(state.initialized(timeout_ms=1, last_epoch=-1, new_id=None, now_ms=self.clock(STATE)))
 
     def cut(self, partition: TopicPartition, *, is_whole: bool) -> tuple[list[bytes], ArchivedEnd]:
-        log, chance, skew_ms = self.logs[partition], self.chance, self.skews_ms[partition]
-        count = len(log) if is_whole or chance.random() < 0.3 else chance.randint(0, len(log))
+        log, rng, skew_ms = self.logs[partition], self.rng, self.skews_ms[partition]
+        count = len(log) if is_whole or rng.random() < 0.3 else rng.randint(0, len(log))
         complete_ms = log[count][0] - 1 if count < len(log) else self.now_ms
-        cut_ms = max(complete_ms + 1 + chance.choice((0, 5000)), START_MS)
-        complete_ms -= 0 if is_whole else chance.choice((0, 0, 0, 3000, START_MS - 1))
+        cut_ms = max(complete_ms + 1 + rng.choice((0, 5000)), START_MS)
+        complete_ms -= 0 if is_whole else rng.choice((0, 0, 0, 3000, START_MS - 1))
         batches = [batch for _, batch in log[:count]]
         return batches, ArchivedEnd(producers_of(batches), complete_ms + skew_ms, cut_ms + skew_ms)
 
     def compacted(self, batches: list[bytes]) -> list[bytes]:
         """The copy may have fallen behind, so that only its middle is compacted, and by records that it lacks."""
-        start, end = sorted(self.chance.randrange(len(self.logs[STATE])) for _ in range(2))
-        start, end = self.chance.choice((0, start)), min(end, len(batches))
+        start, end = sorted(self.rng.randrange(len(self.logs[STATE])) for _ in range(2))
+        start, end = self.rng.choice((0, start)), min(end, len(batches))
         newest = {decode_batch(batch)[0].key: batch for batch in batches[:end]}
         return [batch for offset, batch in enumerate(batches) if not start <= offset < end or batch in newest.values()]
 
@@ -118,10 +118,10 @@ def restored(model: Model, *, is_whole: bool = False, is_compacted: bool = False
     for one in model.logs:
         logs[one], ends[one] = model.cut(one, is_whole=is_whole or (has_all_states and one == STATE))
     states = model.compacted(logs[STATE]) if is_compacted else logs[STATE]
-    last = LastTransactions([CoordinatorCopy(states, ends.pop(STATE).complete_ms)], ends)
+    last = LastTransactions([CoordinatorBackup(states, ends.pop(STATE).complete_ms)], ends)
     rewound = rewind_groups([logs[OFFSETS]], last.rewinds(), deleted_ms={})
     groups = restore_groups(
-        [GroupLog(logs[OFFSETS])], [], {RemoteName("in", UUID(int=7), 0): range(100)}, earlier=rewound.offsets, now_ms=model.now_ms
+        [GroupLog(logs[OFFSETS])], [], {ArchiveName("in", UUID(int=7), 0): range(100)}, earlier=rewound.offsets, now_ms=model.now_ms
     )
     values = [codec.decode(record.key, record.value) for record in decode_records(b"".join(groups.offsets[0]))]
     offsets = {int(key.group_id[-1]): value.offset for key, value in values}

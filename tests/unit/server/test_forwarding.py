@@ -30,9 +30,9 @@ APIS = {api.key: api for api in (CREATE_TOPICS, DELETE_TOPICS, CREATE_PARTITIONS
 DIRECTORY = uuid.UUID(int=1000)
 VERSIONS = {ApiKey.CREATE_TOPICS: 7, ApiKey.DELETE_TOPICS: 6, ApiKey.CREATE_PARTITIONS: 3}
 DECIDERS: Mapping[int, Callable[[MetadataImage, Any], Decision[Any, Any]]] = {
-    ApiKey.CREATE_TOPICS: lambda image, request: at_once(decide_create_topics(image, request, settings=SETTINGS, chance=random.Random(1))),
+    ApiKey.CREATE_TOPICS: lambda image, request: at_once(decide_create_topics(image, request, settings=SETTINGS, rng=random.Random(1))),
     ApiKey.DELETE_TOPICS: lambda image, request: at_once(decide_delete_topics(image, request, settings=SETTINGS)),
-    ApiKey.CREATE_PARTITIONS: lambda image, request: at_once(decide_create_partitions(image, request, chance=random.Random(1))),
+    ApiKey.CREATE_PARTITIONS: lambda image, request: at_once(decide_create_partitions(image, request, rng=random.Random(1))),
 }
 
 

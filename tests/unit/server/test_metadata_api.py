@@ -70,7 +70,7 @@ class Setup:
             cluster_id="abc",
             metadata=self.follower,
             auto_topics=SimpleNamespace(create=self.created.extend),  # type: ignore[arg-type]
-            chance=random.Random(1),
+            rng=random.Random(1),
             clock=VirtualClock(asyncio.get_running_loop()),
         )
         self.publish(image(1, leader=1))

@@ -207,7 +207,7 @@ def test_a_log_that_has_lost_records_does_not_lead_without_consent(tmp_path: Pat
             (disk / "raftlog-accept").touch()
         async with running(both) as node:
             assert await fetch_values(node, "kept") == [b"one"]
-            assert node.logs is not None and node.logs.standing.doubtful == {TopicPartition("lost", 0)}
+            assert node.logs is not None and node.logs.log_trust.untrusted == {TopicPartition("lost", 0)}
             assert node.image.topics["lost"].partitions[0].leader == -1
 
     asyncio.run(main())

@@ -237,9 +237,9 @@ def test_compressed_batches_stay_compressed(tmp_path: Path) -> None:
         async with opened(tmp_path) as world:
             config = config_of(segment_bytes=1 << 23, cleanup_policy=("compact",))
             log = world.logs.create(TopicPartition("t", 0), TOPIC_ID, config)
-            chance = random.Random(2)
+            rng = random.Random(2)
             for codec in list(Compression) * 5:  # Large enough to be handled in a thread.
-                records = [Record(0, T0, b"%d" % chance.randrange(500), chance.randbytes(500)) for _ in range(100)]
+                records = [Record(0, T0, b"%d" % rng.randrange(500), rng.randbytes(500)) for _ in range(100)]
                 log.append_as_leader(encode_batch(records, compression=codec), leader_epoch=1, now_ms=T0)
             log.roll()
             assert await world.cleaner.clean_dirtiest()

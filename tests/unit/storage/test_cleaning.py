@@ -12,7 +12,7 @@ from storage_helpers import T0, ManualClock, config_of, last_end_offset, new_log
 from raftlog.errors import RecordsDamaged, StorageError
 from raftlog.protocol.batches import Record, decode_records, encode_batch, iterate_batches, iterate_headers
 from raftlog.protocol.compression import Compression
-from raftlog.storage.compaction.compaction_round import Abandoned, LogCleaning, LogToClean, assess
+from raftlog.storage.compaction.compaction_round import Abandoned, CompactionRound, LogToClean, assess
 from raftlog.storage.log.log import Log
 from raftlog.storage.reads.timestamps import offset_for_timestamp, offset_of_max_timestamp
 from raftlog.testing.simulation.memory_files import MemoryFiles
@@ -33,12 +33,12 @@ def keyed(*pairs: tuple[str, str | None], timestamp_ms: int = T0, **arguments: A
 def filled(files: MemoryFiles, *, count: int = 60, keys: int = 7, clock: ManualClock | None = None, **config: Any) -> Log:
     """Return a log with small segments and `count` batches of one or two records. It has few keys and some tombstones."""
     log = new_log(files, clock=clock, segment_bytes=SEGMENT_BYTES, cleanup_policy=("compact",), index_interval_bytes=0, **config)
-    chance = random.Random(count)
+    rng = random.Random(count)
     sequences = [0, 0]
     for number in range(count):
-        pairs = [(f"k{chance.randrange(keys)}", None if chance.random() < 0.2 else f"v{number}") for _ in range(chance.choice((1, 1, 2)))]
-        producer = chance.randrange(3)
-        arguments: dict[str, Any] = {"compression": chance.choice(list(Compression)), "timestamp_ms": T0 + number * 10}
+        pairs = [(f"k{rng.randrange(keys)}", None if rng.random() < 0.2 else f"v{number}") for _ in range(rng.choice((1, 1, 2)))]
+        producer = rng.randrange(3)
+        arguments: dict[str, Any] = {"compression": rng.choice(list(Compression)), "timestamp_ms": T0 + number * 10}
         if producer < 2:
             arguments |= {"producer_id": producer, "producer_epoch": 0, "base_sequence": sequences[producer]}
             sequences[producer] += len(pairs)
@@ -54,8 +54,8 @@ def dirt_of(log: Log, *, cleaned_offset: int = 0, stable_offset: int | None = No
 
 def cleaning_of(
     log: Log, files: MemoryFiles, *, dirt: LogToClean | None = None, clock: ManualClock | None = None, map_bytes_max: int = 1 << 20
-) -> LogCleaning:
-    return LogCleaning(log, dirt or dirt_of(log), files=files, clock=clock or ManualClock(), throttle=NoPace(), map_bytes_max=map_bytes_max)
+) -> CompactionRound:
+    return CompactionRound(log, dirt or dirt_of(log), files=files, clock=clock or ManualClock(), throttle=NoPace(), map_bytes_max=map_bytes_max)
 
 
 def clean(log: Log, files: MemoryFiles, **arguments: Any) -> int:
@@ -185,10 +185,10 @@ def test_a_follower_copies_a_compacted_log() -> None:
 @pytest.mark.parametrize("seed", seeds(12, short=1))
 def test_a_crash_at_any_operation_loses_nothing(seed: int) -> None:
     """Crash or cut the power at each step of a round that replaces several segments, then restart and clean again."""
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     struck = operations = 0
     while True:
-        operations += 1 + chance.randrange(3)
+        operations += 1 + rng.randrange(3)
         files = MemoryFiles()
         log = filled(files, count=40)
         run(log.flush())
@@ -208,8 +208,8 @@ def test_a_crash_at_any_operation_loses_nothing(seed: int) -> None:
         except (StorageError, Exception):
             completed = False
         files.on_operation = None
-        if chance.random() < 0.5:
-            files.crash(chance)
+        if rng.random() < 0.5:
+            files.crash(rng)
         else:
             log.abandon()  # After kill -9 the written data is still in the page cache.
         log = open_log(files, recovery_point=end_offset)
@@ -250,7 +250,7 @@ def test_a_truncation_ends_the_round() -> None:
         cleaning = cleaning_of(log, files)
         end_offset = log.log_end_offset
 
-        async def main(cleaning: LogCleaning, log: Log, files: MemoryFiles, cut: str) -> None:
+        async def main(cleaning: CompactionRound, log: Log, files: MemoryFiles, cut: str) -> None:
             swapped = asyncio.Event()
 
             def watch(operation: str, path: str) -> None:

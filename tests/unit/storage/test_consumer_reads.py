@@ -19,15 +19,15 @@ from raftlog.testing.simulation.memory_files import MemoryFiles
 from tests.seeds import seeds
 
 
-def compacted(chance: random.Random, *, count: int) -> Log:
+def compacted(rng: random.Random, *, count: int) -> Log:
     """Return a log as compaction leaves it: most batches have lost some or all of their records."""
     log = new_log(MemoryFiles(), segment_bytes=600)
     for number in range(count):
-        values = [Record(0, T0, None, b"%d" % number * chance.choice((1, 30))) for _ in range(chance.randint(1, 6))]
-        whole = encode_batch(values, base_offset=log.log_end_offset, leader_epoch=number // 10, compression=chance.choice(list(Compression)))
+        values = [Record(0, T0, None, b"%d" % number * rng.choice((1, 30))) for _ in range(rng.randint(1, 6))]
+        whole = encode_batch(values, base_offset=log.log_end_offset, leader_epoch=number // 10, compression=rng.choice(list(Compression)))
         header = parse_header(whole)
         content = content_of(header, whole, size_bytes_max=1 << 20)
-        kept = [record for record in place_records(header, content) if chance.random() < 0.2]
+        kept = [record for record in place_records(header, content) if rng.random() < 0.2]
         log.append_as_follower(with_records(header, content, kept) if kept else without_records(header))
     return log
 
@@ -42,8 +42,8 @@ async def fetch(log: Log, offset: int, end_offset: int, *, size_bytes_max: int) 
 
 @pytest.mark.parametrize("seed", seeds(40, short=5))
 def test_every_read_below_the_end_has_a_record(seed: int) -> None:
-    chance = random.Random(seed)
-    log = compacted(chance, count=60)
+    rng = random.Random(seed)
+    log = compacted(rng, count=60)
     ends = [header.end_offset for _, header in iterate_headers(read_all(log))]
     records = decode_records(read_all(log))
 
@@ -61,8 +61,8 @@ def test_every_read_below_the_end_has_a_record(seed: int) -> None:
         assert (found, offset) == (wanted, end_offset)
 
     for _ in range(30):
-        end_offset = chance.choice(ends)
-        run(read_by_records(chance.randrange(end_offset), end_offset, chance.choice((1, 100, 500, 1 << 20))))
+        end_offset = rng.choice(ends)
+        run(read_by_records(rng.randrange(end_offset), end_offset, rng.choice((1, 100, 500, 1 << 20))))
 
 
 def test_a_read_within_a_batch_does_not_skip_its_rest() -> None:

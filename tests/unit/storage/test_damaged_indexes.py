@@ -66,7 +66,7 @@ def damaged(suffix: str, damage: Damage, *, is_rolled: bool = True) -> Log:
 @pytest.mark.parametrize("is_rolled", [True, False])
 @pytest.mark.parametrize("name", OFFSETS)
 def test_reads_find_their_batches(name: str, is_rolled: bool, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> None:
-    monkeypatch.setattr(zero_copy, "LENT_BYTES_MIN", 1)
+    monkeypatch.setattr(zero_copy, "ZERO_COPY_BYTES_MIN", 1)
     log = damaged(".index", OFFSETS[name], is_rolled=is_rolled)
     assert log.log_end_offset == COUNT + is_rolled
 
@@ -75,7 +75,7 @@ def test_reads_find_their_batches(name: str, is_rolled: bool, monkeypatch: pytes
             data = await log.read_cold(offset, size_bytes_max=4 * SIZE + 20, end_offset=35)
             assert [header.base_offset for _, header in iterate_headers(data)] == list(range(offset, min(offset + 4, 35)))
             assert len(data) % SIZE == 0
-            assert zero_copy.lend(log, offset, size_bytes_max=4 * SIZE + 20, end_offset=35, high_watermark=35) in (data, b"")
+            assert zero_copy.read_range(log, offset, size_bytes_max=4 * SIZE + 20, end_offset=35, high_watermark=35) in (data, b"")
 
     run(main())
     if is_rolled:

@@ -30,9 +30,9 @@ CONFIG = config_of(segment_bytes=500, index_interval_bytes=100)
 class SlowFiles(MemoryFiles):
     """Other tasks run before and after its slow operations."""
 
-    def __init__(self, chance: random.Random) -> None:
+    def __init__(self, rng: random.Random) -> None:
         super().__init__()
-        self._chance = chance
+        self._rng = rng
 
     def fail_after(self, count: int) -> None:
         """Fail all operations but the next `count`."""
@@ -45,7 +45,7 @@ class SlowFiles(MemoryFiles):
         self.on_operation = fail
 
     async def pause(self) -> None:
-        for _ in range(self._chance.choice((0, 0, 1, 5, 20))):
+        for _ in range(self._rng.choice((0, 0, 1, 5, 20))):
             await asyncio.sleep(0)
 
     async def sync_directory_later(self, path: str) -> None:
@@ -63,8 +63,8 @@ class DirectoryModel:
     """One partition with a record per batch."""
 
     def __init__(self, seed: int) -> None:
-        self.chance = random.Random(seed)
-        self.files = SlowFiles(self.chance)
+        self.rng = random.Random(seed)
+        self.files = SlowFiles(self.rng)
         self.records: list[tuple[LeaderEpoch, bytes]] = []  # The place is the offset.
         self.epoch: LeaderEpoch = 0
         self.count = 0
@@ -78,11 +78,11 @@ class DirectoryModel:
         await manager.open("cluster", 1)
         log = manager.create(NAME, TOPIC_ID, CONFIG)
         await self.check(log)
-        for _ in range(self.chance.randrange(40)):
-            await self.chance.choice((self.append, self.append, self.append, self.cut, self.flush, self.delete, self.wait))(log, manager)
-        end = self.chance.choice(("kill", "power loss", "stop", "stop, then power loss", "power loss during a stop"))
+        for _ in range(self.rng.randrange(40)):
+            await self.rng.choice((self.append, self.append, self.append, self.cut, self.flush, self.delete, self.wait))(log, manager)
+        end = self.rng.choice(("kill", "power loss", "stop", "stop, then power loss", "power loss during a stop"))
         if end == "power loss during a stop":
-            self.files.fail_after(self.chance.randrange(30))
+            self.files.fail_after(self.rng.randrange(30))
         if "stop" in end:
             await manager.close()
         if end.startswith("stop"):
@@ -90,12 +90,12 @@ class DirectoryModel:
         manager.abandon()
         self.kept_end = len(self.records)
         if "power loss" in end:
-            self.files.crash(self.chance)
+            self.files.crash(self.rng)
             self.files.on_operation = None
             self.kept_end = self.durable_end
 
     async def append(self, log: Log, _manager: LogManager) -> None:
-        for _ in range(self.chance.randrange(1, 10)):
+        for _ in range(self.rng.randrange(1, 10)):
             self.count += 1
             value = b"%d" % self.count
             log.append_as_follower(batch(value, base_offset=len(self.records), leader_epoch=self.epoch))
@@ -103,7 +103,7 @@ class DirectoryModel:
 
     async def cut(self, log: Log, manager: LogManager) -> None:
         """Truncate the log as a follower does when it gets a new leader."""
-        end_offset = self.chance.randint(max(len(self.records) - 20, 0), len(self.records))
+        end_offset = self.rng.randint(max(len(self.records) - 20, 0), len(self.records))
         log.truncate_to(end_offset)
         self.epoch += 1
         del self.records[log.log_end_offset :]
@@ -116,8 +116,8 @@ class DirectoryModel:
 
     async def delete(self, log: Log, manager: LogManager) -> None:
         """Delete records, then the segments below them."""
-        log.advance_log_start(self.chance.randint(log.log_start_offset, log.log_end_offset))
-        if self.chance.random() < 0.5:
+        log.advance_log_start(self.rng.randint(log.log_start_offset, log.log_end_offset))
+        if self.rng.random() < 0.5:
             await manager.checkpoint_log_starts()
             self.deleted_end = log.log_start_offset
         log.delete_old_segments(T0, log.log_end_offset)

@@ -15,7 +15,7 @@ import pytest
 
 from raftlog.config.loading import load
 from raftlog.environment import Environment, Files
-from raftlog.storage.directories.hung_disks import PROBE_FILE, DiskWatch
+from raftlog.storage.directories.hung_disks import PROBE_FILE, HungDiskWatch
 from raftlog.storage.disk import files as os_files
 from raftlog.testing.clock import AdvancedClock
 from raftlog.testing.simulation import virtual_time
@@ -26,9 +26,9 @@ SETTINGS = load("node.id=1\ncontroller.quorum.voters=1@127.0.0.1:1\nlisteners=PL
 HEARTBEAT_S = SETTINGS.broker_heartbeat_interval_ms / 1000
 
 
-def watch_of(files: Files, clock: Any, *paths: str) -> DiskWatch:
+def watch_of(files: Files, clock: Any, *paths: str) -> HungDiskWatch:
     directories: Any = [SimpleNamespace(path=path, failure=None) for path in paths]
-    return DiskWatch(Environment(clock, random.Random(1), files, None), SETTINGS, directories)
+    return HungDiskWatch(Environment(clock, random.Random(1), files, None), SETTINGS, directories)
 
 
 def first_hang(delay_s: Callable[[str], float], *, until_s: float) -> tuple[str, float] | None:

@@ -36,7 +36,7 @@ def no_random_scans(monkeypatch: pytest.MonkeyPatch) -> None:
 def on_windows(test: Callable[[WindowsMounts], Awaitable[None]]) -> Callable[[], None]:
     async def main() -> None:
         waits: list[tuple[str, str]] = []
-        await test(WindowsMounts(chance=random.Random(1), now_s=asyncio.get_running_loop().time, on_wait=lambda *wait: waits.append(wait)))
+        await test(WindowsMounts(rng=random.Random(1), now_s=asyncio.get_running_loop().time, on_wait=lambda *wait: waits.append(wait)))
         assert waits == []
 
     return lambda: virtual_time.run(main())
@@ -142,7 +142,7 @@ async def test_a_log_with_a_hole_stays_whole_if_a_stop_comes_before_it_is_set_as
     for _ in range(2):
         manager = await opened(files)
         directory, log = manager.directories[0], manager.logs[NAME]
-        assert list(log.segments.bases) == [0, 2, 3] and directory.holed.pop(NAME)
+        assert list(log.segments.bases) == [0, 2, 3] and directory.logs_missing_segments.pop(NAME)
         hold(files, log.segments.active.path())
         directory.keep_as(log, set_aside_logs.path_for(log, b""))
         directory.vanished[NAME] = 0

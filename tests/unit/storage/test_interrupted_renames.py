@@ -10,7 +10,7 @@ import pytest
 from storage_helpers import T0, ManualClock, append, new_log, open_log, read_all, run
 
 from raftlog.protocol.batches import Record, decode_records, encode_batch
-from raftlog.storage.compaction.compaction_round import LogCleaning, assess
+from raftlog.storage.compaction.compaction_round import CompactionRound, assess
 from raftlog.storage.log.log import Log
 from raftlog.testing.simulation.memory_files import MemoryFiles
 
@@ -36,7 +36,7 @@ class KeepsNames(random.Random):
 
 def compact(log: Log, files: MemoryFiles) -> None:
     dirt = run(assess(log, cleaned_offset=0, stable_offset=log.log_end_offset, now_ms=T0))
-    cleaning = LogCleaning(log, dirt, files=files, clock=ManualClock(), throttle=Unthrottled(), map_bytes_max=1 << 20)
+    cleaning = CompactionRound(log, dirt, files=files, clock=ManualClock(), throttle=Unthrottled(), map_bytes_max=1 << 20)
     run(cleaning.run())
 
 
@@ -54,11 +54,11 @@ def crashed_disks(files: MemoryFiles, work: Callable[[], object]) -> list[Memory
         if operation != "sync_directory":
             return
         files.on_operation = None
-        chance = KeepsNames()
+        rng = KeepsNames()
         for count in range(len(files._name_changes) + 1):
-            chance.count = count
+            rng.count = count
             disk = copy.deepcopy(files)
-            disk.crash(chance)
+            disk.crash(rng)
             disks.setdefault(tuple(disk.list(path)), disk)
         files.on_operation = before
 

@@ -8,7 +8,7 @@ from unittest import mock
 
 import pytest
 
-from raftlog.storage.directories.log_trust import Standing
+from raftlog.storage.directories.log_trust import LogTrust
 from raftlog.storage.disk.files import OsFiles
 from raftlog.storage.side_files import inventory
 
@@ -43,7 +43,7 @@ def test_an_acceptance_must_be_newer_than_the_last_start_unless_the_clock_was_se
 @pytest.mark.parametrize(("other", "is_doubtful", "stays"), [((), False, False), (("t-0",), False, True), ((), True, True)])
 def test_the_acceptance_of_a_blocked_replica_needs_all_directories(other: tuple[str, ...], is_doubtful: bool, stays: bool) -> None:
     inventories = [inventory.Inventory(accepted=("t-0",), doubtful=("t-0",) * is_doubtful), inventory.Inventory(accepted=other), None]
-    directories: Any = [mock.Mock(failure=None, inventory=found, logs={}, doubted=()) for found in inventories]
-    standing = Standing(mock.Mock(random=random.Random(1)), directories)
-    standing.begin(is_new=False)
-    assert bool(standing.accepted) == stays
+    directories: Any = [mock.Mock(failure=None, inventory=found, logs={}, untrusted_logs=()) for found in inventories]
+    log_trust = LogTrust(mock.Mock(random=random.Random(1)), directories)
+    log_trust.begin(is_new=False)
+    assert bool(log_trust.accepted) == stays

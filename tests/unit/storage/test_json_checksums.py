@@ -39,9 +39,9 @@ def test_other_damage_is_an_error_without_bytes_of_the_file(content: bytes) -> N
 
 
 def test_one_bit_is_found_in_a_large_batch_and_two_are_not() -> None:
-    chance = random.Random(1)
-    content = chance.randbytes(20_000)
+    rng = random.Random(1)
+    content = rng.randbytes(20_000)
     for _ in range(10):
-        first, second = chance.sample(range(8 * len(content)), 2)
+        first, second = rng.sample(range(8 * len(content)), 2)
         assert at_once(with_bit_restored(flipped(content, first), crc32c(content))) == content
         assert at_once(with_bit_restored(flipped(content, first, second), crc32c(content))) is None

@@ -177,8 +177,8 @@ def test_the_mark_of_an_earlier_process_is_no_clean_shutdown(tmp_path: Path) -> 
     async def register_and_stop(broker_epoch: int) -> tuple[bool, int]:
         manager = manager_in(tmp_path)
         await manager.open(CLUSTER, 1)
-        manager.standing.broker_epoch = broker_epoch
-        await manager.standing.save()
+        manager.log_trust.broker_epoch = broker_epoch
+        await manager.log_trust.save()
         await manager.close(broker_epoch=broker_epoch)
         return manager.directories[0].was_closed_cleanly, manager.closed_in
 

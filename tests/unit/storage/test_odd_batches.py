@@ -7,7 +7,7 @@ import tracemalloc
 import pytest
 from storage_helpers import T0, append, batch, new_log, open_log, read_all, run
 
-from raftlog.core.log.compaction import KeyOffsets, Survival
+from raftlog.core.log.compaction import CompactionFilter, KeyOffsets
 from raftlog.errors import InvalidRecord
 from raftlog.protocol.batches import HEADER_BYTES, Record, build_batch, decode_records, encode_batch, parse_header, sole_batch
 from raftlog.protocol.compression import Compression
@@ -70,6 +70,6 @@ def test_compaction_keeps_the_tombstones_after_a_batch_that_is_too_large() -> No
         keys = KeyOffsets(start_offset=0, size_bytes_max=MIB, content_bytes_max=1000)
         for one in batches:
             at_once(keys.learn(parse_header(one), one))
-        survival = Survival(keys, is_last_of_producer=lambda _: False, now_ms=now_ms, delete_retention_ms=1)
+        survival = CompactionFilter(keys, is_last_of_producer=lambda _: False, now_ms=now_ms, delete_retention_ms=1)
         batches = [bytes(at_once(survival.filter(parse_header(one), one, is_last=False)) or b"") for one in batches]
     assert batches[0] == large and [record.value for record in decode_records(batches[1])] == [None]

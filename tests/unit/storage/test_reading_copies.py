@@ -7,22 +7,22 @@ from uuid import UUID
 import pytest
 
 from raftlog.core.archive import progress
-from raftlog.core.archive.backups import HEAD, Head, Piece, Stamp, copy_key, unmerged_count
+from raftlog.core.archive.backups import HEAD, Head, Piece, Stamp, backup_key, unmerged_count
 from raftlog.core.archive.envelope import NewerFormat, pack, seal
 from raftlog.core.archive.objects import BLOCK_BYTES, LOG, MANIFEST, Indexes, encode_objects
 from raftlog.core.archive.progress import Entry, Position, Progress, progress_key
-from raftlog.core.archive.segments import RemoteName, RemoteSegment
+from raftlog.core.archive.segments import ArchiveName, RemoteSegment
 from raftlog.errors import ObjectDamaged
 from raftlog.protocol.batches import Record, encode_batch
 from raftlog.protocol.checksum import crc32c
 from raftlog.restore.sources import READ_BYTES, read_whole
-from raftlog.storage.archive.archived_backups import list_copies, read_head, read_progress
+from raftlog.storage.archive.archived_backups import list_backups, read_head, read_progress
 from raftlog.testing.simulation import virtual_time
 from raftlog.testing.simulation.memory_store import MemoryStore
 
-NAME = RemoteName("a-topic", UUID(int=2**127 + 5), 3)
+NAME = ArchiveName("a-topic", UUID(int=2**127 + 5), 3)
 SMALL = bytes(encode_batch([Record(0, 0, None, b"value")]))
-FIRST, SECOND = (copy_key(NAME, Stamp(1, 0, counter)) for counter in (0, 1))
+FIRST, SECOND = (backup_key(NAME, Stamp(1, 0, counter)) for counter in (0, 1))
 
 
 def store_with(*contents: bytes) -> MemoryStore:
@@ -35,15 +35,15 @@ def store_with(*contents: bytes) -> MemoryStore:
         blocks = tuple(crc32c(content[start : start + BLOCK_BYTES]) for start in range(0, len(content), BLOCK_BYTES))
         manifest = encode_objects(NAME, segment, Indexes(b"", b"", b"", b"", b""), blocks, broker_id=1)[1]
         head = Head(stamp=stamp, start_offset=0, end_offset=number + 1, epochs=((0, 0),), pieces=tuple(pieces), complete_ms=0, cut_ms=0, renewed_ms=0)
-        store.objects |= {copy_key(NAME, stamp) + suffix: each for suffix, each in ((LOG, content), (MANIFEST, manifest), (HEAD, head.encode()))}
+        store.objects |= {backup_key(NAME, stamp) + suffix: each for suffix, each in ((LOG, content), (MANIFEST, manifest), (HEAD, head.encode()))}
     return store
 
 
 def read(store: MemoryStore, notices: list[str]) -> list[bytes]:
     async def main() -> list[bytes]:
         client = store.client()
-        head = await read_head(client, NAME, (await list_copies(client))[NAME], notice=notices.append)
-        parts = [part for piece in head.pieces async for part in read_whole(client, copy_key(NAME, piece.stamp), piece.size_bytes)]
+        head = await read_head(client, NAME, (await list_backups(client))[NAME], notice=notices.append)
+        parts = [part for piece in head.pieces async for part in read_whole(client, backup_key(NAME, piece.stamp), piece.size_bytes)]
         return [b"".join(batch.content for batch in part) for part in parts]
 
     return virtual_time.run(main())

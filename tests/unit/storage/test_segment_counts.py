@@ -62,13 +62,13 @@ def test_a_start_without_a_registration_does_not_forget_a_hole(tmp_path, damage)
     async def start_and_stop(broker_epoch):
         manager = manager_in(tmp_path)
         await manager.open(CLUSTER, 1)
-        holed = set(manager.directories[0].holed)
+        logs_missing_segments = set(manager.directories[0].logs_missing_segments)
         if broker_epoch != NO_BROKER_EPOCH:
             await fill(manager)
-            manager.standing.broker_epoch = broker_epoch
-            await manager.standing.save()
+            manager.log_trust.broker_epoch = broker_epoch
+            await manager.log_trust.save()
         await manager.close(broker_epoch=broker_epoch)
-        return holed
+        return logs_missing_segments
 
     assert run(start_and_stop(7)) == set()
     damage(sorted((tmp_path / str(NAME)).glob("*.log"))[1])
@@ -93,7 +93,7 @@ def test_a_lost_end_does_not_hide_a_hole(tmp_path, is_clean, gap):
             (tmp_path / CLEAN_SHUTDOWN).unlink()
         manager = manager_in(tmp_path)
         await manager.open(CLUSTER, 1)
-        assert manager.directories[0].shortened == [NAME] and bool(manager.directories[0].holed) == (gap == "removed")
+        assert manager.directories[0].shortened == [NAME] and bool(manager.directories[0].logs_missing_segments) == (gap == "removed")
         await manager.close(broker_epoch=NO_BROKER_EPOCH)
 
     run(main())
@@ -128,7 +128,7 @@ def test_every_choice_of_lost_segments_is_noticed(tmp_path, is_clean, is_rolled,
         await manager.open(CLUSTER, 1)
         directory = manager.directories[0]
         damage = manager.logs[NAME].damage
-        has_hole = bool(directory.holed or damage or damage.is_start_unexplained)
+        has_hole = bool(directory.logs_missing_segments or damage or damage.is_start_unexplained)
         manager.abandon()
         return has_hole, bool(directory.shortened)
 
@@ -203,7 +203,7 @@ def test_indexes_show_a_lost_start_that_no_checkpoint_counts(tmp_path, is_lost):
     async def start_and_crash():
         manager = manager_in(tmp_path)
         await manager.open(CLUSTER, 1)
-        marks = dict(manager.directories[0].holed)
+        marks = dict(manager.directories[0].logs_missing_segments)
         manager.abandon()
         return {name: first_offset_in(mark) for name, mark in marks.items()}
 

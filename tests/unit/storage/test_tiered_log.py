@@ -17,7 +17,7 @@ from raftlog.slices import at_once
 from raftlog.storage.disk.handles import OpenFiles, PartitionDirectory
 from raftlog.storage.log.log import Log
 from raftlog.storage.reads import upload_ranges
-from raftlog.storage.reads.upload_ranges import Extract, RangeChanged, content_of, extract
+from raftlog.storage.reads.upload_ranges import RangeChanged, UploadRange, content_of, upload_range
 from raftlog.testing.simulation.memory_files import MemoryFiles
 from raftlog.testing.simulation.virtual_time import run
 from tests.seeds import seeds
@@ -110,20 +110,20 @@ def test_segments_without_a_copy_stay_until_the_next_check_after_the_start_has_m
     assert steps == [(3, 0), (6, 3), (12, 6), (12, 12)]
 
 
-async def extract_of(log: Log, start: int, end: int) -> Extract:
+async def extract_of(log: Log, start: int, end: int) -> UploadRange:
     producers = await log.producers_at(start)
-    return await extract(log, producers, start_offset=start, end_offset=end, segment_id=bytes(16), now_ms=T0, is_valid=lambda: True)
+    return await upload_range(log, producers, start_offset=start, end_offset=end, segment_id=bytes(16), now_ms=T0, is_valid=lambda: True)
 
 
 @pytest.mark.parametrize("seed", seeds(20, short=5))
 def test_an_extract_has_the_batches_epochs_producers_and_indexes_of_its_range(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     for name in ("BLOCK_BYTES", "READ_BYTES", "SEND_BYTES", "INDEX_INTERVAL_BYTES"):
-        monkeypatch.setattr(upload_ranges, name, chance.choice((100, 300, 700)))
+        monkeypatch.setattr(upload_ranges, name, rng.choice((100, 300, 700)))
 
     async def main() -> None:
         log = await filled(MemoryFiles())
-        start, end = sorted(chance.sample(range(COUNT + 1), 2))
+        start, end = sorted(rng.sample(range(COUNT + 1), 2))
         batches = [bytes(content) for _, content in iterate_batches(await read_whole(log))][start:end]
         segment, indexes, *_ = found = await extract_of(log, start, end)
         assert b"".join([block async for block in content_of(log, found, is_valid=lambda: True)]) == b"".join(batches)

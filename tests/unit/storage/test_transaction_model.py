@@ -16,7 +16,7 @@ from storage_helpers import T0, ManualClock, config_of, new_log, open_log, run
 
 from raftlog.protocol.batches import Record, decode_batch, encode_batch, iterate_batches, parse_header
 from raftlog.protocol.control_records import ControlType, control_type_of, encode_end_marker
-from raftlog.storage.compaction.compaction_round import LogCleaning, assess
+from raftlog.storage.compaction.compaction_round import CompactionRound, assess
 from raftlog.storage.log.appending import AppendOrigin
 from raftlog.storage.log.log import Log
 from raftlog.storage.segments.markers import end_marker
@@ -101,7 +101,7 @@ class TransactionMachine(RuleBasedStateMachine):
         stable_offset = self._stable_offset(self.high_watermark)
         dirt = run(assess(self.log, cleaned_offset=0, stable_offset=stable_offset, now_ms=self.clock.wall_ms()))
         if dirt.dirty_bytes:
-            run(LogCleaning(self.log, dirt, files=self.files, clock=self.clock, throttle=NoPace(), map_bytes_max=map_bytes_max).run())
+            run(CompactionRound(self.log, dirt, files=self.files, clock=self.clock, throttle=NoPace(), map_bytes_max=map_bytes_max).run())
             assert self._table() == before
             self.compacted_end = max(self.compacted_end, stable_offset)
 

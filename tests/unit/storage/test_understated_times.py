@@ -44,13 +44,13 @@ async def assert_found(log: Log, times_ms: Sequence[int]) -> None:
 def test_searches_agree_with_the_records(monkeypatch: pytest.MonkeyPatch, seed: int, share: float, start: str) -> None:
     monkeypatch.setattr(timestamps, "READ_BYTES", 300)
     monkeypatch.setattr(timestamps, "READS_PER_ENTRY", 2)
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     files = MemoryFiles()
     log = new_log(files, segment_bytes=3000, index_interval_bytes=200)
     times_ms: list[int] = []
     for number in range(40):
-        some = [T0 + 100 * number + chance.randrange(2000) for _ in range(chance.randint(1, 3))]
-        claimed_ms = chance.choice([-1, some[0] - 1]) if chance.random() < share else None
+        some = [T0 + 100 * number + rng.randrange(2000) for _ in range(rng.randint(1, 3))]
+        claimed_ms = rng.choice([-1, some[0] - 1]) if rng.random() < share else None
         store(log, some, claimed_ms=claimed_ms)
         times_ms += some
     if start != "none":

@@ -20,9 +20,9 @@ CHARACTERS = "aaabbAkK\u212aé1٣_-. \n\v]{}&~#*<"
 
 
 def test_both_engines_accept_and_match_the_same() -> None:
-    chance, matched = random.Random(SEED), 0
+    rng, matched = random.Random(SEED), 0
     for _ in range(6000):
-        source = "".join(chance.choices(PIECES, k=chance.randint(0, 6)))
+        source = "".join(rng.choices(PIECES, k=rng.randint(0, 6)))
         try:
             expected = name_matcher(source)
         except ValueError:
@@ -35,7 +35,7 @@ def test_both_engines_accept_and_match_the_same() -> None:
         except ValueError as error:
             assert "too large" in str(error) and "(?i" in source, source
             continue
-        names = ["".join(chance.choices(CHARACTERS, k=chance.randint(0, 3))) for _ in range(30)]
+        names = ["".join(rng.choices(CHARACTERS, k=rng.randint(0, 3))) for _ in range(30)]
         assert list(filter(found, names)) == list(filter(expected, names)), source
         matched += any(map(found, names))
     assert matched > 500

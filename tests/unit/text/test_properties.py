@@ -97,9 +97,9 @@ def test_a_conf_file_has_no_escapes(tmp_path: Path) -> None:
 
 
 def test_what_is_written_is_read_again() -> None:
-    chance = random.Random(3)
+    rng = random.Random(3)
     for _ in range(500):
-        value = "".join(chance.choices("ab \\=:#!\t\n\r\fuü😀\"'", k=chance.randrange(12))).strip()
+        value = "".join(rng.choices("ab \\=:#!\t\n\r\fuü😀\"'", k=rng.randrange(12))).strip()
         assert parse_properties(format_properties({"name": value, "last": "1"})) == {"name": value, "last": "1"}, repr(value)
         text = "Module required password=" + quoted(value) + ";"
         assert parse_jaas(text) == {"password": value}

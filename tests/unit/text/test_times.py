@@ -105,11 +105,11 @@ def test_refused_times(text: str, reason: str) -> None:
 
 
 def test_every_time_of_this_century_is_read_in_milliseconds_only() -> None:
-    chance = random.Random(7)
+    rng = random.Random(7)
     for _ in range(300):
-        moment = datetime(2000, 1, 1, tzinfo=UTC) + timedelta(milliseconds=chance.randrange(100 * 365 * 86_400_000))
+        moment = datetime(2000, 1, 1, tzinfo=UTC) + timedelta(milliseconds=rng.randrange(100 * 365 * 86_400_000))
         time_ms = round(moment.timestamp() * 1000)
-        local = moment.astimezone(timezone(timedelta(minutes=chance.randrange(-700, 700))))
+        local = moment.astimezone(timezone(timedelta(minutes=rng.randrange(-700, 700))))
         for text in (str(time_ms), moment.isoformat(), local.isoformat(" "), moment.strftime("%Y%m%dT%H%M%S.%fZ")):
             assert abs(parse_time(text) - time_ms) < 1, text
         for text in (str(time_ms // 1000), f"{time_ms}123", f"{time_ms}123456", moment.strftime("%Y%m%d%H%M%S")):

@@ -10,13 +10,13 @@ from __future__ import annotations
 from raftlog.broker.replication.partitions.hosted import HostedPartitions
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.ids import NO_NODE, NodeId
-from raftlog.storage.directories.hung_disks import DiskWatch
+from raftlog.storage.directories.hung_disks import HungDiskWatch
 
 
 class Resignation:
     """Decides whether the next heartbeat asks to resign."""
 
-    def __init__(self, watch: DiskWatch, hosted: HostedPartitions) -> None:
+    def __init__(self, watch: HungDiskWatch, hosted: HostedPartitions) -> None:
         self._watch = watch
         self._hosted = hosted
         self._judged_offset = -1  # Of the image for which `_should_resign` holds.

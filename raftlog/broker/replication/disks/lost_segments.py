@@ -82,7 +82,7 @@ def close_false_epoch(log: Log, *, leader_epoch: LeaderEpoch) -> None:
 
 def may_have_lost(directory: LogDirectory, log: Log) -> bool:
     name = log.topic_partition
-    return name in directory.holed or name in directory.former_ends or log.earliest_offset < log.log_start_offset
+    return name in directory.logs_missing_segments or name in directory.former_ends or log.earliest_offset < log.log_start_offset
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -105,9 +105,9 @@ class LostSegments:
                 await self._close_lost_start(log.earliest_offset)
             else:
                 await self._close_unexplained_start()
-        elif log.topic_partition in self.directory.holed:
+        elif log.topic_partition in self.directory.logs_missing_segments:
             self._suspect_short_segments()
-            await self._close_lost_start(first_offset_in(self.directory.holed[log.topic_partition]))
+            await self._close_lost_start(first_offset_in(self.directory.logs_missing_segments[log.topic_partition]))
         else:
             await self._close_unexplained_start()
 

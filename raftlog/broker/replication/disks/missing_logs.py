@@ -55,7 +55,7 @@ class MissingLogs(OccasionalWork):
         self.blocked: dict[TopicPartition, int] = {}  # With the number of polls until the controller is told.
         self.are_logs_compared: Callable[[], bool] = lambda: False  # True if the active controller elects the most complete log.
         self._logs = logs
-        self._standing = logs.standing
+        self._log_trust = logs.log_trust
         self._node_id = hosted.node_id
         self._on_placed = on_placed
         self._on_accepted = on_accepted
@@ -68,27 +68,27 @@ class MissingLogs(OccasionalWork):
         """Look for old copies among the directories of an earlier registration. Kafka and earlier releases leave no trace in them."""
         self._was_ours = LOG_REPORTS_FEATURE in broker.features
         self._kept_checksums = REPAIR_FEATURE in broker.features
-        if self._was_ours and self._standing.note_registration(
+        if self._was_ours and self._log_trust.note_registration(
             broker_epoch=broker.epoch, incarnation_id=broker.incarnation_id, directories=broker.directories
         ):
             self.wake()  # It is saved at once: after this process has registered, the next one can't notice it any more.
 
     async def take_stock(self, image: MetadataImage, settings: Settings) -> None:
         """Compare the directories with the metadata, before any replica gets its role. `image` has the registration of this process."""
-        copies = [directory for directory in self._logs.online if directory in self._standing.old_copies]
+        copies = [directory for directory in self._logs.online if directory in self._log_trust.old_copies]
         for directory in copies:
             logger.warning("log directory %s is an old copy: its replicas do not lead before they have caught up", directory.path)
-        had_holes = any(directory.holed for directory in self._logs.directories)
+        had_missing_segments = any(directory.logs_missing_segments for directory in self._logs.directories)
         for directory in self._logs.online:
             await self._judge_logs(directory, image, settings, is_old_copy=directory in copies)
         gone: list[TopicPartition] = []
         await in_slices(self._compare(image, copies, gone))
-        if self._standing.is_accepted():
-            await self._standing.accept(gone)
-        if copies or had_holes:
+        if self._log_trust.is_accepted():
+            await self._log_trust.accept(gone)
+        if copies or had_missing_segments:
             await self._logs.checkpoint_recovery_points()
-            self._standing.old_copies.clear()
-        await self._standing.save()
+            self._log_trust.old_copies.clear()
+        await self._log_trust.save()
 
     async def _judge_logs(self, directory: LogDirectory, image: MetadataImage, settings: Settings, *, is_old_copy: bool) -> None:
         """Close the offsets to readers that the logs of a directory have lost while the node was stopped."""
@@ -113,7 +113,7 @@ class MissingLogs(OccasionalWork):
                     await self._judge_log(directory, log, image, settings, is_old_copy=is_old_copy)
             except (StorageError, KafkaStorageError) as error:
                 directory.fail(error)
-        directory.holed = {}
+        directory.logs_missing_segments = {}
 
     async def _judge_identity(self, directory: LogDirectory, log: Log, topic_id: TopicId) -> None:
         found_id = log.topic_id
@@ -121,7 +121,7 @@ class MissingLogs(OccasionalWork):
         if log.topic_id != found_id:
             await directory.retag_checkpoints()
         if log.topic_id == topic_id and log.topic_partition in directory.trusted_before:
-            self._standing.doubtful.discard(log.topic_partition)  # The checkpoint was the old one, and not the log.
+            self._log_trust.untrusted.discard(log.topic_partition)  # The checkpoint was the old one, and not the log.
 
     async def _judge_log(self, directory: LogDirectory, log: Log, image: MetadataImage, settings: Settings, *, is_old_copy: bool) -> None:
         name = log.topic_partition
@@ -140,7 +140,7 @@ class MissingLogs(OccasionalWork):
         if self._was_ours:  # Apache Kafka and the first releases leave the checkpoints out of date.
             await lost.close_lost_segments()
         if await lost.close_lost_end() and not is_old_copy:
-            self._standing.doubtful.discard(name)  # It may lead without the operator's consent.
+            self._log_trust.untrusted.discard(name)  # It may lead without the operator's consent.
         if is_old_copy:
             lost.doubt_old_copy()
         await log.save_damage()
@@ -150,18 +150,18 @@ class MissingLogs(OccasionalWork):
             holder, assigned = self._logs.directory_of(name), state.directory_of(self._node_id)
             if holder is None:
                 is_trusted = self._node_id in (*state.isr, *state.elr, *state.last_known_elr)
-                for directory in (*copies, *(self._standing.ahead if is_trusted else ())):
+                for directory in (*copies, *(self._log_trust.ahead if is_trusted else ())):
                     if directory.id == assigned:
                         directory.vanished.setdefault(name, 0)
                 gone += [name] if self._is_gone(name, assigned) else []
             elif holder in copies or self._is_unknown(assigned) or _has_lost_its_id(holder.logs[name]):
                 # The second: a disk is back whose replicas were created again on another one.
-                self._standing.doubtful.add(name)
-                self._standing.durable.discard(name)
+                self._log_trust.untrusted.add(name)
+                self._log_trust.durable.discard(name)
             if number % PARTITIONS_PER_STEP == 0:
                 yield
         still_gone = set(gone)
-        self._standing.accepted = {name for name in self._standing.accepted if self._stays_accepted(image, name, is_gone=name in still_gone)}
+        self._log_trust.accepted = {name for name in self._log_trust.accepted if self._stays_accepted(image, name, is_gone=name in still_gone)}
         for directory in self._logs.directories:
             directory.vanished = {name: offset for name, offset in directory.vanished.items() if name in still_gone}
 
@@ -172,7 +172,7 @@ class MissingLogs(OccasionalWork):
             return False
         is_reported = state.directory_of(self._node_id) == DIRECTORY_LOST
         if log is None:
-            return is_gone and (is_reported or name in self._standing.doubtful)
+            return is_gone and (is_reported or name in self._log_trust.untrusted)
         is_unused = log.topic_id == NO_UUID and log.log_start_offset == log.log_end_offset
         return is_reported and log.topic_id != image.topics[name.topic].topic_id and not is_unused
 
@@ -200,8 +200,8 @@ class MissingLogs(OccasionalWork):
             self._collided.add(name)
         elif name in self.blocked:
             return self._is_blocked(name, topic_id)
-        elif name in self._standing.accepted:
-            if name not in self._standing.doubtful or not self._would_be_elected(state):  # Without doubt, it was only blocked.
+        elif name in self._log_trust.accepted:
+            if name not in self._log_trust.untrusted or not self._would_be_elected(state):  # Without doubt, it was only blocked.
                 return self._is_blocked(name, topic_id)
         elif name not in self._collided and self._is_gone(name, assigned):
             self._unaccepted[name] = None
@@ -228,8 +228,8 @@ class MissingLogs(OccasionalWork):
         due = [name for name, polls in self.blocked.items() if polls == 1]
         self.blocked = {name: max(0, polls - 1) for name, polls in self.blocked.items()}
         if due:
-            self._standing.accepted.update(due)
-            await self._standing.save()
+            self._log_trust.accepted.update(due)
+            await self._log_trust.save()
         for name in due:
             if self.blocked.get(name) == 0:
                 logger.warning("%s is offline on this broker until another program closes the files of a former log with that name", name)
@@ -241,7 +241,7 @@ class MissingLogs(OccasionalWork):
         self._unaccepted.pop(name, None)
         self.blocked.pop(name, None)
         self._collided.discard(name)
-        self._standing.accepted.discard(name)
+        self._log_trust.accepted.discard(name)
         for directory in self._logs.directories:
             directory.vanished.pop(name, None)
 
@@ -251,11 +251,11 @@ class MissingLogs(OccasionalWork):
         return len(state.replicas) > 1 and (self._node_id in state.isr or (is_eligible and not self.are_logs_compared()))
 
     async def _await_acceptance(self) -> None:
-        await self._standing.save()
+        await self._log_trust.save()
         told = 0
         while (waiting := list(self._unaccepted)) or any(self.blocked.values()):
-            if waiting and self._standing.is_accepted():
-                await self._standing.accept(waiting)
+            if waiting and self._log_trust.is_accepted():
+                await self._log_trust.accept(waiting)
                 logger.warning("the loss of %d logs is accepted: they are created again", len(waiting))
                 for name in waiting:
                     self._unaccepted.pop(name, None)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from raftlog.broker.replication.partitions.archive_interface import RemoteEnd
+from raftlog.broker.replication.partitions.archive_interface import ArchivedLogEnd
 from raftlog.broker.replication.partitions.partition import Partition
 from raftlog.core.replication.fetch_sessions import INITIAL_EPOCH, NO_SESSION
 from raftlog.environment import Buffer
@@ -116,7 +116,7 @@ class FollowedPartition:
         self.partition.rewound()
         following.high_watermark = offset
 
-    async def continue_at(self, end: RemoteEnd) -> None:
+    async def continue_at(self, end: ArchivedLogEnd) -> None:
         """Let an empty log end where a segment of the archive does. Raises KafkaStorageError, ValueError."""
         following, log = self.partition.following, self.partition.log
         assert following is not None

@@ -17,7 +17,7 @@ from typing import Final
 from raftlog.background import BackgroundTasks, lasting
 from raftlog.broker.replication.follower.followed_partition import FollowedPartition, Session
 from raftlog.broker.replication.follower.leader_responses import REQUEST_TIMEOUT_MS, LeaderResponses
-from raftlog.broker.replication.partitions.archive_interface import RemoteLogs
+from raftlog.broker.replication.partitions.archive_interface import ArchiveInterface
 from raftlog.broker.replication.partitions.hosted import HostedPartitions
 from raftlog.broker.replication.partitions.partition import Partition
 from raftlog.broker.replication.replica_reads import ReplicaReads
@@ -101,8 +101,8 @@ class LeaderFetcher:
         return not self._followed
 
     @property
-    def remote(self) -> RemoteLogs | None:
-        return self._hosted.remote
+    def archive(self) -> ArchiveInterface | None:
+        return self._hosted.archive
 
     def add(self, partition: Partition, leader_epoch: LeaderEpoch) -> None:
         followed = FollowedPartition(partition, leader_epoch)

@@ -8,7 +8,7 @@ from functools import partial
 from typing import Final, Protocol
 
 from raftlog.broker.replication.follower.followed_partition import FollowedPartition, StartsInBatch
-from raftlog.broker.replication.partitions.archive_interface import RemoteLogs, require_archive
+from raftlog.broker.replication.partitions.archive_interface import ArchiveInterface, require_archive
 from raftlog.broker.replication.partitions.partition import Partition
 from raftlog.broker.replication.partitions.reads import EARLIEST_LOCAL_TIMESTAMP_MS, EARLIEST_TIMESTAMP_MS, LATEST_TIMESTAMP_MS
 from raftlog.broker.replication.replica_reads import ReplicaReads
@@ -55,7 +55,7 @@ class Fetcher(Protocol):
     """The fetcher that sent the request."""
 
     @property
-    def remote(self) -> RemoteLogs | None: ...
+    def archive(self) -> ArchiveInterface | None: ...
     def changed(self, followed: FollowedPartition) -> None: ...
     def mark_unreported(self, followed: FollowedPartition) -> None: ...
     def back_off(self, followed: FollowedPartition) -> None: ...
@@ -156,7 +156,7 @@ class LeaderResponses:
             else:
                 self._begin_repair(followed, partial(self._cut, followed, offset))
             return
-        if _may_be_lent(partition, offset):
+        if _may_be_zero_copy(partition, offset):
             self._begin_repair(followed, partial(self._cut, followed, offset))
             return
         logger.info(
@@ -235,7 +235,7 @@ class LeaderResponses:
         """The leader's next records are only in the archive. Continue after them, with the epochs and producers that it has."""
         partition = followed.partition
         offset = await self._leader_offset(peer, followed, EARLIEST_LOCAL_TIMESTAMP_MS)
-        end = await require_archive(self._fetcher.remote, partition).end_after(partition, offset, is_in_leader=partial(self._has, peer, followed))
+        end = await require_archive(self._fetcher.archive, partition).end_after(partition, offset, is_in_leader=partial(self._has, peer, followed))
         followed.require_epoch()
         logger.info("%s: continuing at offset %d, because the archive has the records before it", partition.name, end.offset)
         await self._start_at(followed, leader_start_offset)
@@ -264,8 +264,8 @@ class LeaderResponses:
         if not followed.is_current():
             self._fetcher.back_off(followed)
             return
-        is_only_lent = _may_be_lent(partition, offset) and self._aside.reason_to_keep(partition, offset) is None
-        if is_only_lent and not await self._aside.take_back(partition, offset, is_wanted=followed.is_current):
+        is_only_zero_copy = _may_be_zero_copy(partition, offset) and self._aside.reason_to_keep(partition, offset) is None
+        if is_only_zero_copy and not await self._aside.take_back(partition, offset, is_wanted=followed.is_current):
             self._fetcher.back_off(followed)
         elif await self._may_remove(followed, offset, self._aside.reason_to_keep(partition, offset), is_cut=True):
             followed.truncate_to(offset)
@@ -316,6 +316,6 @@ def _check(code: int) -> None:
         raise RaftlogError(f"it answered with {ErrorCode(code).name}")
 
 
-def _may_be_lent(partition: Partition, offset: Offset) -> bool:
+def _may_be_zero_copy(partition: Partition, offset: Offset) -> bool:
     """Return True if this process or an earlier one may have sent the record at `offset` straight from its file."""
-    return offset < max(partition.high_watermark, partition.log.lent_offset)
+    return offset < max(partition.high_watermark, partition.log.zero_copy_end_offset)

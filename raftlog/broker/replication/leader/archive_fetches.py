@@ -19,7 +19,7 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from raftlog.background import BackgroundTasks, OccasionalWork
-from raftlog.broker.replication.partitions.archive_interface import READ_BYTES_MAX, RemoteLogs, RemoteRecords
+from raftlog.broker.replication.partitions.archive_interface import READ_BYTES_MAX, ArchivedRecords, ArchiveInterface
 from raftlog.broker.replication.partitions.partition import Partition
 from raftlog.broker.replication.partitions.reads import Connection, Fetched, FetchLimits, FetchTarget, Isolation
 from raftlog.environment import Clock
@@ -31,7 +31,7 @@ from raftlog.storage.log.log import Log
 READS_PER_FETCH_MAX: Final = 16
 READS_MAX: Final = 32  # So many reads hold memory at the same time: each takes at least this share of it.
 LARGE_RESPONSE_BYTES: Final = 512 * 1024  # One turn of the event loop sends one such response. Many become ready at once.
-BESIDE_LOCAL_MS: Final = 10  # A fetch that has local records waits no longer for the archive, unless its consumer has paused.
+WAIT_WITH_LOCAL_MS: Final = 10  # A fetch that has local records waits no longer for the archive, unless its consumer has paused.
 PAUSE_SHARE: Final = 0.25  # Then it may wait for this share of the pause.
 ERROR_PAUSE_MS: Final = 250  # Before a response that has only errors of the archive. Some clients ask again at once.
 KEEP_MS: Final = 60_000  # A read is dropped if no fetch has asked for it for this time.
@@ -58,7 +58,7 @@ class _Read:
     room_bytes: int
     asked_ms: int
     is_running: bool = False
-    result: RemoteRecords | ApiError | StoreError | None = None
+    result: ArchivedRecords | ApiError | StoreError | None = None
     fetches: list[asyncio.Event] = field(default_factory=list)  # One for each fetch that waits.
 
 
@@ -71,12 +71,12 @@ class _Consumer:
     cached: set[TopicPartition] = field(default_factory=set)  # These come first, before the cache drops the rest of their blocks.
 
 
-class RemoteFetches:
-    """The reads of all consumers of a broker. Together they hold `RemoteLogs.results_bytes_max`, or one batch that is larger."""
+class ArchiveFetches:
+    """The reads of all consumers of a broker. Together they hold `ArchiveInterface.results_bytes_max`, or one batch that is larger."""
 
-    def __init__(self, clock: Clock, remote: RemoteLogs) -> None:
+    def __init__(self, clock: Clock, archive: ArchiveInterface) -> None:
         self._clock = clock
-        self._remote = remote
+        self._archive = archive
         self._reads: dict[_Key, _Read] = {}
         self._queue: OrderedDict[_Read, None] = OrderedDict()
         self._consumers: dict[Connection, _Consumer] = {}
@@ -122,17 +122,17 @@ class RemoteFetches:
             self._add_reads(reads, keys, limits, consumer)
             pause_ms = now_ms - consumer.asked_ms
             has_paused = pause_ms >= KEEP_CROWDED_MS  # After another such pause, what this fetch leaves behind may be gone.
-            beside_local_ms = int(pause_ms * PAUSE_SHARE) if has_paused else BESIDE_LOCAL_MS
-            await self._wait(reads.values(), min(self._remote.fetch_wait_ms, beside_local_ms) if local else self._remote.fetch_wait_ms)
+            wait_with_local_ms = int(pause_ms * PAUSE_SHARE) if has_paused else WAIT_WITH_LOCAL_MS
+            await self._wait(reads.values(), min(self._archive.fetch_wait_ms, wait_with_local_ms) if local else self._archive.fetch_wait_ms)
             if has_paused:
                 self._give_way(reads.values())
             order = sorted([*reads, *local])
-        if sum(len(read.result.batches) for read in reads.values() if isinstance(read.result, RemoteRecords)) >= LARGE_RESPONSE_BYTES:
+        if sum(len(read.result.batches) for read in reads.values() if isinstance(read.result, ArchivedRecords)) >= LARGE_RESPONSE_BYTES:
             await self._large_responses.wait()
         errors = self._take(results, reads, order, limits.size_bytes_max)
         consumer.asked_ms, consumer.first_index = self._clock.monotonic_ms(), max(errors, default=-1) + 1
         for read in reads.values():
-            if isinstance(read.result, RemoteRecords) and read.result.is_next_cached:
+            if isinstance(read.result, ArchivedRecords) and read.result.is_next_cached:
                 consumer.cached.add(read.key.partition.name)
             else:
                 consumer.cached.discard(read.key.partition.name)
@@ -158,7 +158,7 @@ class RemoteFetches:
             if len(reads) >= READS_PER_FETCH_MAX or (reads and left_bytes <= 0) or self._is_closed:
                 break
             if key not in self._reads:  # A fetch may also name a partition twice.
-                room_bytes = max(min(key.size_bytes_max, READ_BYTES_MAX), self._remote.results_bytes_max // READS_MAX)
+                room_bytes = max(min(key.size_bytes_max, READ_BYTES_MAX), self._archive.results_bytes_max // READS_MAX)
                 read = reads[index] = self._reads[key] = _Read(key, key.partition.readable_end(limits), room_bytes, self._clock.monotonic_ms())
                 self._queue[read] = None
                 left_bytes -= key.size_bytes_max
@@ -200,7 +200,7 @@ class RemoteFetches:
                 partition, log, rewind_count = read.key[:3]
                 if partition.log is not log or partition.rewind_count != rewind_count or log.segments.is_abandoned:
                     errors[index] = NotLeaderOrFollower(f"{partition.name} changed while it was read")
-                elif not isinstance(read.result, RemoteRecords):
+                elif not isinstance(read.result, ArchivedRecords):
                     errors[index] = read.result
                 elif size_bytes and len(read.result.batches) > min(read.key.size_bytes_max, size_bytes_max - size_bytes):
                     continue
@@ -216,7 +216,7 @@ class RemoteFetches:
     def _begin_queued(self) -> None:
         while self._queue:
             read = next(iter(self._queue))
-            if self._held_bytes and self._held_bytes + read.room_bytes > self._remote.results_bytes_max:
+            if self._held_bytes and self._held_bytes + read.room_bytes > self._archive.results_bytes_max:
                 return
             del self._queue[read]
             self._held_bytes += read.room_bytes
@@ -226,7 +226,7 @@ class RemoteFetches:
     async def _run(self, read: _Read) -> None:
         key = read.key
         try:
-            found = await self._remote.read(
+            found = await self._archive.read(
                 key.partition,
                 key.offset,
                 size_bytes_max=key.size_bytes_max,

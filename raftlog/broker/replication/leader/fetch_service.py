@@ -2,14 +2,14 @@
 
 `FetchService.serve` is the way of a fetch:
 
-- Nearly always the data is in the page cache, and the response is returned at once. Large ranges stay in their files: `_lend`.
+- Nearly always the data is in the page cache, and the response is returned at once. Large ranges stay in their files: `_read_zero_copy`.
 - If there is too little data, the fetch is parked. This costs nothing until one of its partitions changes. `resume` then reads the
   changed partitions again.
 - Cold data is read in a thread, and so is the way past many batches without records in a compacted log: `_read_cold`.
 - A `read_committed` fetch gets only checked batches: `_is_checked`. `_read_cold` checks those that
   are too many for one turn of the event loop, or that look wrong. So does a follower that has not
   reached the leader's epoch: `_may_change_epoch`.
-- Records that are only in the archive come last: `_read_remote`. A follower is told to continue after them.
+- Records that are only in the archive come last: `_read_archived`. A follower is told to continue after them.
 """
 
 from __future__ import annotations
@@ -20,9 +20,9 @@ from functools import partial
 from typing import Any, Final, cast
 
 from raftlog.background import BackgroundTasks
-from raftlog.broker.replication.leader.archive_fetches import RemoteFetches
+from raftlog.broker.replication.leader.archive_fetches import ArchiveFetches
 from raftlog.broker.replication.leader.isr import IsrChanges
-from raftlog.broker.replication.partitions.archive_interface import RemoteLogs
+from raftlog.broker.replication.partitions.archive_interface import ArchiveInterface
 from raftlog.broker.replication.partitions.hosted import HostedPartitions
 from raftlog.broker.replication.partitions.partition import Partition
 from raftlog.broker.replication.partitions.purgatory import FetchPurgatory, Waiter
@@ -131,19 +131,19 @@ class FetchService:
         self._throttle = throttle
         self._on_storage_error = on_storage_error
         self._background = BackgroundTasks()
-        self._remote: RemoteFetches | None = None  # None without an archive.
+        self._archive_fetches: ArchiveFetches | None = None  # None without an archive.
         self._checks_left = 0  # So many more batches may be checked in this pass over a fetch.
         self.purgatory = FetchPurgatory()
         self.is_cut_off: Callable[[], bool] = lambda: False  # True if other brokers may lead its partitions by now.
 
-    def use_archive(self, remote: RemoteLogs) -> None:
-        self._remote = RemoteFetches(self._clock, remote)
+    def use_archive(self, archive: ArchiveInterface) -> None:
+        self._archive_fetches = ArchiveFetches(self._clock, archive)
 
     async def close(self) -> None:
         """Answer all parked fetches and wait for open reads."""
         self.purgatory.close()
-        if self._remote is not None:
-            await self._remote.close()
+        if self._archive_fetches is not None:
+            await self._archive_fetches.close()
         await self._background.wait()
 
     # --- The way of a fetch ---
@@ -237,7 +237,7 @@ class FetchService:
                 assert partition is not None
                 cold.append(index)
                 result = partition.fetched(b"")
-                if target.fetch_offset >= partition.log.log_start_offset:  # `RemoteFetches` makes room for remote records when they are ready.
+                if target.fetch_offset >= partition.log.log_start_offset:  # `ArchiveFetches` makes room for remote records when they are ready.
                     size_bytes += max(min(target.size_bytes_max, limits.size_bytes_max - size_bytes), 0)  # Else the others could fill every response.
             elif result.error_code is not OK or result.diverging is not None or result.preferred_read_replica != NO_NODE:
                 must_respond = True
@@ -272,11 +272,11 @@ class FetchService:
             return partition.fetched(b"")
         size_bytes_max = min(target.size_bytes_max, limits.size_bytes_max - size_bytes)
         if limits.takes_ranges and target.fetch_offset < partition.high_watermark:
-            lent = _lend(partition, limits, target, size_bytes_max)
-            if lent is None:
+            file_range = _read_zero_copy(partition, limits, target, size_bytes_max)
+            if file_range is None:
                 return None
-            if len(lent):
-                return self._fetched(partition, limits, lent)
+            if len(file_range):
+                return self._fetched(partition, limits, file_range)
         records = partition.read(
             target,
             limits,
@@ -328,9 +328,9 @@ class FetchService:
     async def _read_cold(self, fetch: Fetch, cold: Sequence[int]) -> None:
         """Read what takes longer, then answer the fetch, also after an unexpected error."""
         try:
-            remote = await self._read_local(fetch, cold)
-            if remote:
-                await self._read_remote(fetch, remote)
+            archived = await self._read_local(fetch, cold)
+            if archived:
+                await self._read_archived(fetch, archived)
         except Exception:
             for index in cold:
                 fetch.results[index] = Fetched(ErrorCode.unknown_server_error)
@@ -341,7 +341,7 @@ class FetchService:
     async def _read_local(self, fetch: Fetch, cold: Sequence[int]) -> dict[int, tuple[Partition, FetchTarget]]:
         """Read one partition after the other. Return those that are only in the archive. A segment can also go there while it is read."""
         limits, results = fetch.limits, fetch.results
-        remote: dict[int, tuple[Partition, FetchTarget]] = {}
+        archived: dict[int, tuple[Partition, FetchTarget]] = {}
         size_bytes = sum(len(result.records) for result in results)
         first_index = next((index for index, result in enumerate(results) if len(result.records)), len(results))
         for index in cold:
@@ -371,8 +371,8 @@ class FetchService:
             if limits.is_follower:
                 results[index] = _moved(partition)
             else:
-                remote[index] = (partition, target)
-        return remote
+                archived[index] = (partition, target)
+        return archived
 
     async def _load(
         self, partition: Partition, limits: FetchLimits, target: FetchTarget, size_bytes_max: int, *, ahead_bytes: int, is_first: bool
@@ -384,8 +384,8 @@ class FetchService:
             await zero_copy.load(log, target.fetch_offset, size_bytes_max=size_bytes_max, ahead_bytes=ahead_bytes, end_offset=mark)
             if self._require(partition, limits, target) is not leading or partition.log is not log or log.segments.is_abandoned:
                 raise NotLeaderOrFollower(f"{partition.name} changed while it was read")
-            if partition.check_fetch(target) is None and (lent := _lend(partition, limits, target, size_bytes_max)):
-                return self._fetched(partition, limits, lent)
+            if partition.check_fetch(target) is None and (file_range := _read_zero_copy(partition, limits, target, size_bytes_max)):
+                return self._fetched(partition, limits, file_range)
         end_offset = partition.readable_end(limits)
         is_checked = _is_checked(partition, limits)
         read = log.read_checked if is_checked else log.read_cold
@@ -409,13 +409,13 @@ class FetchService:
             return self._hosted.missing(target.topic, target.partition)
         return None if partition.log is log else NotLeaderOrFollower(f"{partition.name} has moved to another log directory")
 
-    async def _read_remote(self, fetch: Fetch, wanted: Mapping[int, tuple[Partition, FetchTarget]]) -> None:
+    async def _read_archived(self, fetch: Fetch, wanted: Mapping[int, tuple[Partition, FetchTarget]]) -> None:
         """An error of the archive is retriable for the client, unless an object is damaged. It never takes a log directory offline."""
-        if self._remote is None:
+        if self._archive_fetches is None:
             for index in wanted:
                 fetch.results[index] = Fetched(KafkaStorageError.code)
             return
-        for index, error in (await self._remote.fill(fetch.results, fetch.limits, wanted, fetch.origin())).items():
+        for index, error in (await self._archive_fetches.fill(fetch.results, fetch.limits, wanted, fetch.origin())).items():
             if isinstance(error, ApiError):
                 fetch.results[index] = self._failed(wanted[index][1], error)
             else:
@@ -533,17 +533,19 @@ def _may_change_epoch(partition: Partition, offset: Offset) -> bool:
     return leading.epoch_start_offset > 0  # Otherwise the log has no earlier epoch.
 
 
-def _lend(partition: Partition, limits: FetchLimits, target: FetchTarget, size_bytes_max: int) -> Records | None:
+def _read_zero_copy(partition: Partition, limits: FetchLimits, target: FetchTarget, size_bytes_max: int) -> Records | None:
     """Return the records as a range of their file. Return nothing if they must be copied, and None if they are cold."""
     offset, end_offset = target.fetch_offset, partition.readable_end(limits)
     if limits.replica_id < 0 and (_is_checked(partition, limits) or _may_have_empty_batches(partition, offset)):
         return b""
     if limits.replica_id >= 0 and _may_change_epoch(partition, offset):
         return b""
-    lent = zero_copy.lend(partition.log, offset, size_bytes_max=size_bytes_max, end_offset=end_offset, high_watermark=partition.high_watermark)
-    if lent and limits.replica_id < 0 and not has_record(head_of(lent), offset):
+    file_range = zero_copy.read_range(
+        partition.log, offset, size_bytes_max=size_bytes_max, end_offset=end_offset, high_watermark=partition.high_watermark
+    )
+    if file_range and limits.replica_id < 0 and not has_record(head_of(file_range), offset):
         return b""
-    return lent
+    return file_range
 
 
 def _may_have_empty_batches(partition: Partition, offset: Offset) -> bool:

@@ -15,7 +15,7 @@ from raftlog.storage.reads.timestamps import TimestampOffset
 READ_BYTES_MAX: Final = 4 * 2**20  # A fetch reads at most this much of one partition, unless a batch is larger.
 
 
-class RemoteRecords(NamedTuple):
+class ArchivedRecords(NamedTuple):
     """Whole batches, and the aborted transactions among them if only committed records were asked for."""
 
     batches: Buffer
@@ -24,7 +24,7 @@ class RemoteRecords(NamedTuple):
     is_next_cached: bool = False  # The next read of this size needs only a block that this one has loaded.
 
 
-class RemoteEnd(NamedTuple):
+class ArchivedLogEnd(NamedTuple):
     """The state of a log at the end of a remote segment, from which a follower can continue."""
 
     offset: Offset
@@ -32,7 +32,7 @@ class RemoteEnd(NamedTuple):
     producers: Buffer
 
 
-class RemoteLogs(Protocol):
+class ArchiveInterface(Protocol):
     """The records of this broker's partitions in the archive. Each coroutine raises StoreError."""
 
     @property
@@ -45,7 +45,7 @@ class RemoteLogs(Protocol):
 
     async def read(
         self, partition: Partition, offset: Offset, *, size_bytes_max: int, batch_bytes_max: int, end_offset: Offset, is_committed: bool
-    ) -> RemoteRecords:
+    ) -> ArchivedRecords:
         """Return batches from an offset below the local log. The first one may exceed `size_bytes_max`, but not `batch_bytes_max`."""
 
     async def find_time(self, partition: Partition, timestamp_ms: int | None) -> TimestampOffset | None:
@@ -54,18 +54,20 @@ class RemoteLogs(Protocol):
     async def copied_end(self, partition: Partition) -> Offset | None:
         """Return the offset after the last record of the log that the archive has, or None if it has none."""
 
-    async def copy_head(self, partition: Partition) -> Head | None:
+    async def backup_head(self, partition: Partition) -> Head | None:
         """Return the head of the copy of a partition that is not tiered, or None if it has none."""
 
-    async def read_copy(self, partition: Partition, head: Head, offset: Offset, *, size_bytes_max: int) -> Buffer:
+    async def read_backup(self, partition: Partition, head: Head, offset: Offset, *, size_bytes_max: int) -> Buffer:
         """Return whole batches of a copy from an offset on. The first one may exceed the size."""
 
-    async def end_after(self, partition: Partition, offset: Offset, *, is_in_leader: Callable[[LeaderEpoch, Offset], Awaitable[bool]]) -> RemoteEnd:
+    async def end_after(
+        self, partition: Partition, offset: Offset, *, is_in_leader: Callable[[LeaderEpoch, Offset], Awaitable[bool]]
+    ) -> ArchivedLogEnd:
         """Return the end of a segment that reaches `offset`. `is_in_leader` tells whether the leader has an epoch up to an end offset."""
 
 
-def require_archive(remote: RemoteLogs | None, partition: Partition) -> RemoteLogs:
+def require_archive(archive: ArchiveInterface | None, partition: Partition) -> ArchiveInterface:
     """Raises StoreError if this broker has no archive."""
-    if remote is None:
+    if archive is None:
         raise StoreError(f"{partition.name} is tiered, but this broker has no archive: set archive.url")
-    return remote
+    return archive

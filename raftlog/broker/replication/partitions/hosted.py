@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterator, Mapping
 
-from raftlog.broker.replication.partitions.archive_interface import RemoteLogs
+from raftlog.broker.replication.partitions.archive_interface import ArchiveInterface
 from raftlog.broker.replication.partitions.partition import Partition
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.errors import ApiError, InconsistentTopicId, KafkaStorageError, NotLeaderOrFollower, UnknownTopicId, UnknownTopicOrPartition
@@ -22,7 +22,7 @@ class HostedPartitions:
         self.by_name: dict[TopicPartition, Partition] = {}
         self.offline: dict[TopicPartition, TopicId] = {}  # Partitions of this broker whose log directory is offline.
         self.without_log: dict[TopicPartition, TopicId] = {}  # Partitions of this broker that must not get a new log: see missing_logs.py.
-        self.remote: RemoteLogs | None = None  # None without an archive.
+        self.archive: ArchiveInterface | None = None  # None without an archive.
         self.may_fetch = asyncio.Event()  # Cleared while a disk hangs: see hung_disk.py.
         self.may_fetch.set()
         self._by_id: dict[TopicId, dict[int, Partition]] = {}

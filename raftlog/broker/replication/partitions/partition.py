@@ -340,7 +340,7 @@ class Partition:
             now_ms=now_wall_ms,
             origin=origin,
             verification=verification,
-            newcomers=leading.newcomers if now_ms - leading.elected_ms < NEW_LEADER_MS and leading.leader_epoch > 0 else None,
+            unknown_producers=leading.unknown_producers if now_ms - leading.elected_ms < NEW_LEADER_MS and leading.leader_epoch > 0 else None,
         )
         if not appended.duplicate:
             self._grown(leading, appended, now_ms, brokers)

@@ -15,7 +15,7 @@ from raftlog.ids import NO_LEADER_EPOCH, LeaderEpoch, NodeId, Offset, TopicParti
 from raftlog.network.peer_login import PeerLogin
 from raftlog.network.peers import PeerConnection
 from raftlog.protocol.apis import ApiKey
-from raftlog.storage.directories.set_aside_logs import Aside
+from raftlog.storage.directories.set_aside_logs import SetAsideInfo
 
 TIMEOUT_MS: Final = 5000
 LOGS_PER_REQUEST_MAX: Final = 100  # They are also renamed in one turn of the event loop.
@@ -27,25 +27,25 @@ class LogEnd(NamedTuple):
     end_offset: Offset
 
 
-class CancelledCopies:
+class CancelledMoves:
     """The renamed logs that wait for the answer of their leader, by path."""
 
     def __init__(self, network: Network, hosted: HostedPartitions, settings: Callable[[], Settings], login: PeerLogin) -> None:
-        self.copies: dict[str, tuple[LogEnd, Aside]] = {}
+        self.waiting: dict[str, tuple[LogEnd, SetAsideInfo]] = {}
         self._network = network
         self._hosted = hosted
         self._settings = settings
         self._login = login
 
-    async def judge(self) -> tuple[list[str], dict[str, Aside]]:
+    async def judge(self) -> tuple[list[str], dict[str, SetAsideInfo]]:
         """Ask one leader, and remove its copies from `copies`. Return those that may be deleted, and those that must be kept."""
-        addresses = {path: self._leader_address(end.name) for path, (end, _) in self.copies.items()}
+        addresses = {path: self._leader_address(end.name) for path, (end, _) in self.waiting.items()}
         address = next(iter(addresses.values()))
         paths = list(islice((path for path in addresses if addresses[path] == address), LOGS_PER_REQUEST_MAX))
-        held = await self._held_by_leader(address, [self.copies[path][0] for path in paths]) if address else set()
+        held = await self._held_by_leader(address, [self.waiting[path][0] for path in paths]) if address else set()
         needless, kept = [], {}
         for path in paths:
-            end, found = self.copies.pop(path)
+            end, found = self.waiting.pop(path)
             if end in held or parse_uuid(found.topic_id) in self._hosted.image.deletions:
                 needless.append(path)
             else:

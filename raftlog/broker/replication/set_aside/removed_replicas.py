@@ -14,22 +14,22 @@ from raftlog.broker.replication.partitions.partition import Partition
 from raftlog.broker.replication.replica_reads import ReplicaReads
 from raftlog.errors import ErrorCode, RaftlogError
 from raftlog.ids import NodeId
-from raftlog.storage.directories.set_aside_logs import Aside
+from raftlog.storage.directories.set_aside_logs import SetAsideInfo
 
 TIMEOUT_S: Final = 5.0
 DROPPED_REASON: Final = "the replica was removed, and no remaining one has confirmed that it is intact"
 
 
-class DroppedCopy(NamedTuple):
+class RemovedReplica(NamedTuple):
     partition: Partition
-    aside: Aside
+    aside: SetAsideInfo
 
 
-class DroppedCopies:
+class RemovedReplicas:
     """The renamed logs that wait for the answers of the remaining replicas, by path."""
 
     def __init__(self, hosted: HostedPartitions, reads: ReplicaReads) -> None:
-        self.copies: dict[str, DroppedCopy] = {}
+        self.waiting: dict[str, RemovedReplica] = {}
         self._hosted = hosted
         self._reads = reads
 

@@ -15,8 +15,8 @@ from raftlog.background import OccasionalWork
 from raftlog.broker.replication.partitions.hosted import HostedPartitions
 from raftlog.broker.replication.partitions.partition import Partition
 from raftlog.broker.replication.replica_reads import ReplicaReads
-from raftlog.broker.replication.set_aside.cancelled_moves import CancelledCopies, LogEnd
-from raftlog.broker.replication.set_aside.removed_replicas import DROPPED_REASON, DroppedCopies, DroppedCopy
+from raftlog.broker.replication.set_aside.cancelled_moves import CancelledMoves, LogEnd
+from raftlog.broker.replication.set_aside.removed_replicas import DROPPED_REASON, RemovedReplica, RemovedReplicas
 from raftlog.config.node import Settings
 from raftlog.config.topic import TopicConfig
 from raftlog.core.metadata.image import MetadataImage
@@ -28,7 +28,7 @@ from raftlog.network.peer_login import PeerLogin
 from raftlog.protocol.aside_report import AsideReport, Kept, Waiting
 from raftlog.storage.directories import set_aside_logs as aside
 from raftlog.storage.directories.directory import LogDirectory
-from raftlog.storage.directories.set_aside_logs import Aside
+from raftlog.storage.directories.set_aside_logs import SetAsideInfo
 from raftlog.storage.log.log import Log
 from raftlog.storage.manager import LogManager
 from raftlog.storage.reads import zero_copy
@@ -43,7 +43,7 @@ logger = logging.getLogger("raftlog.broker.replication.set_aside")  # Operators 
 
 class Entry(NamedTuple):
     path: str
-    aside: Aside
+    aside: SetAsideInfo
     is_restored: bool
 
 
@@ -65,10 +65,10 @@ class SetAside(OccasionalWork):
         self._logs = logs
         self._hosted = hosted
         self._settings = settings
-        self._cancelled = CancelledCopies(environment.network, hosted, settings, login)
-        self._dropped = DroppedCopies(hosted, reads)
-        self._known: dict[str, Aside] = {}
-        self._incomplete: dict[str, Aside] = {}
+        self._cancelled = CancelledMoves(environment.network, hosted, settings, login)
+        self._dropped = RemovedReplicas(hosted, reads)
+        self._known: dict[str, SetAsideInfo] = {}
+        self._incomplete: dict[str, SetAsideInfo] = {}
         self._unfinished_search = True
         self._first_image = MetadataImage()  # Until the replicas have one.
         self._waiting: dict[Partition, tuple[LeaderEpoch, str]] = {}
@@ -92,7 +92,7 @@ class SetAside(OccasionalWork):
         entries = []
         for path, found in list(self._known.items()):
             try:
-                if self._files.exists(path) or any(each.departures.is_expected(path) for each in self._logs.directories):
+                if self._files.exists(path) or any(each.deferred_renames.is_expected(path) for each in self._logs.directories):
                     entries.append(Entry(absolute_path(path), found, aside.is_restored(self._files, path)))
                 else:
                     del self._known[path]
@@ -208,7 +208,7 @@ class SetAside(OccasionalWork):
             return False
         if renamed := self._rename(directory, partition.log, DROPPED_REASON):
             path, found = renamed
-            self._dropped.copies[path] = DroppedCopy(partition, found)
+            self._dropped.waiting[path] = RemovedReplica(partition, found)
             self.wake()
         return True
 
@@ -221,9 +221,9 @@ class SetAside(OccasionalWork):
         end = LogEnd(partition.name, _last_epoch(log), log.log_end_offset)
         if renamed := self._rename(directory, log, "the move of this replica was cancelled, and the only other one did not confirm that it has them"):
             path, found = renamed
-            self._cancelled.copies[path] = (end, found)
+            self._cancelled.waiting[path] = (end, found)
             if self._dropped.must_wait(partition):
-                self._dropped.copies[path] = DroppedCopy(partition, found)
+                self._dropped.waiting[path] = RemovedReplica(partition, found)
             self.wake()
         return True
 
@@ -286,7 +286,7 @@ class SetAside(OccasionalWork):
         if renamed := self._rename(directory, log, reason):
             self._announce(*renamed)
 
-    def _rename(self, directory: LogDirectory, log: Log, reason: str) -> tuple[str, Aside] | None:
+    def _rename(self, directory: LogDirectory, log: Log, reason: str) -> tuple[str, SetAsideInfo] | None:
         now_ms = self._environment.clock.wall_ms()
         found = aside.describe(log, start_offset=log.log_start_offset, size_bytes=log.segments.size_bytes, reason=reason, now_ms=now_ms)
         path = aside.path_for(log, self._environment.random.randbytes(16))
@@ -297,14 +297,14 @@ class SetAside(OccasionalWork):
             return None
         return path, found
 
-    def _announce(self, path: str, found: Aside) -> None:
+    def _announce(self, path: str, found: SetAsideInfo) -> None:
         self._incomplete[path] = found
         self._report(path, found)
         self.wake()
 
     # --- What is set aside ---
 
-    def _report(self, path: str, found: Aside) -> None:
+    def _report(self, path: str, found: SetAsideInfo) -> None:
         self._known[path] = found
         logger.error(
             "%s: %s may have been committed and were set aside, because %s. To write them to the topic again, run: %s",
@@ -325,9 +325,9 @@ class SetAside(OccasionalWork):
         if self._unfinished_search:
             await self._search()
             self._unfinished_search = False
-        while self._incomplete or self._cancelled.copies or self._dropped.copies:
+        while self._incomplete or self._cancelled.waiting or self._dropped.waiting:
             if not self._incomplete:
-                await (self._judge_cancelled() if self._cancelled.copies else self._judge_dropped())
+                await (self._judge_cancelled() if self._cancelled.waiting else self._judge_dropped())
                 continue
             path, found = self._incomplete.popitem()
             try:
@@ -339,19 +339,19 @@ class SetAside(OccasionalWork):
     async def _judge_cancelled(self) -> None:
         needless, kept = await self._cancelled.judge()
         for path, found in kept.items():
-            self._dropped.copies.pop(path, None)
+            self._dropped.waiting.pop(path, None)
             self._announce(path, found)
-        needless = [path for path in needless if path not in self._dropped.copies]
+        needless = [path for path in needless if path not in self._dropped.waiting]
         await asyncio.gather(*map(self._delete, needless))  # All are renamed at once, so that a stop leaves none that looks set aside.
 
     async def _judge_dropped(self) -> None:
         needless = []
-        for path, (partition, found) in list(self._dropped.copies.items()):
+        for path, (partition, found) in list(self._dropped.waiting.items()):
             if await self._dropped.is_needed(partition):
                 self._announce(path, found)
             else:
                 needless.append(path)
-            del self._dropped.copies[path]
+            del self._dropped.waiting[path]
         await asyncio.gather(*map(self._delete, needless))
 
     def _directory_with(self, path: str) -> LogDirectory:
@@ -360,7 +360,7 @@ class SetAside(OccasionalWork):
 
     async def _delete(self, path: str) -> None:
         directory = self._directory_with(path)
-        await directory.departures.wait_for(path)
+        await directory.deferred_renames.wait_for(path)
         try:
             if self._files.exists(path):
                 await directory.remove_tree(await aside.mark_deleted(self._files, path))
@@ -375,7 +375,7 @@ class SetAside(OccasionalWork):
                 directory.fail(error)
                 continue
             for path in paths:
-                is_waiting = path in self._cancelled.copies or path in self._dropped.copies
+                is_waiting = path in self._cancelled.waiting or path in self._dropped.waiting
                 if path not in self._known and not is_waiting:
                     self._adopt(path)
                 await asyncio.sleep(0)

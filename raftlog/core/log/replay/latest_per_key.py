@@ -14,7 +14,7 @@ from typing import Final, TypeAlias
 
 from msgspec import Struct
 
-from raftlog.core.log.replay.same_key_batches import RepeatedBatches
+from raftlog.core.log.replay.same_key_batches import SameKeyBatches
 from raftlog.errors import CorruptMessage
 from raftlog.ids import Offset, ProducerId
 from raftlog.protocol.batches import (
@@ -51,7 +51,7 @@ class KeyedRecord(Struct, frozen=True, order=True, gc=False):
 _Records: TypeAlias = dict[bytes, tuple[Offset, bytes]]  # By key: the offset, and the bytes of the record after its key.
 
 
-class NewestRecords:
+class LatestPerKey:
     """Reads a log from its start: `read` each part, then `finish`. The memory it takes grows with the number of keys, not with the log.
 
     The records of a transaction are kept apart until its end. If they are committed, a record of the same key that was written
@@ -61,7 +61,7 @@ class NewestRecords:
     def __init__(self, start_offset: Offset = 0) -> None:
         self._records: _Records = {}  # In the order in which they took effect.
         self._pending: dict[ProducerId, _Records] = {}
-        self._repeats = RepeatedBatches()
+        self._repeats = SameKeyBatches()
         self._repeated: _Records = {}  # Set by `finish`: the newest records that are in repeats, in the order of the log.
         self.end_offset = start_offset  # The next batch to read.
         self.seen_count = 0
@@ -75,9 +75,9 @@ class NewestRecords:
 
     def finish(self) -> Generator[None]:
         """Read the repeats that were put aside: the log has ended. Raises CorruptMessage."""
-        repeated = NewestRecords()
+        repeated = LatestPerKey()
         yield from repeated._read(self._repeats.last(), None, CONTENT_BYTES_MAX)
-        self._repeats = RepeatedBatches()
+        self._repeats = SameKeyBatches()
         for number, (key, found) in enumerate(repeated._records.items(), 1):
             if self._records[key][0] < found[0]:
                 del self._records[key]
@@ -85,7 +85,7 @@ class NewestRecords:
             if number % RECORDS_PER_STEP == 0:
                 yield
 
-    def _read(self, batches: bytes, repeats: RepeatedBatches | None, content_bytes_max: int) -> Generator[None]:
+    def _read(self, batches: bytes, repeats: SameKeyBatches | None, content_bytes_max: int) -> Generator[None]:
         position, size_bytes, left = 0, len(batches), RECORDS_PER_STEP
         unpack_header = READING_HEADER.unpack_from
         while size_bytes - position >= HEADER_BYTES:

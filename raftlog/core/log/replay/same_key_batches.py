@@ -26,7 +26,7 @@ _OUTLINE_START: Final = HEADER_BYTES - 4  # The outline of a batch is its number
 _Shape: TypeAlias = tuple[struct.Struct, int, int, list[int], dict[bytes, bytes]]
 
 
-class RepeatedBatches:
+class SameKeyBatches:
     """Keeps the last repeat of each batch that it has learned. Earlier repeats are overwritten, key by key.
 
     An outline has the size of each record and of each key. So a batch with a known outline has its keys in the same places.

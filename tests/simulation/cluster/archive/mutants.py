@@ -10,9 +10,9 @@ from msgspec.structs import replace
 from raftlog.broker.archive import cuts, removals
 from raftlog.broker.archive.archive import Archive
 from raftlog.broker.archive.archived_logs import ArchivedLogs
-from raftlog.broker.archive.partition_backup import Copy
+from raftlog.broker.archive.partition_backup import PartitionBackup
 from raftlog.broker.archive.removals import Removals
-from raftlog.broker.archive.segment_objects import RemoteFiles
+from raftlog.broker.archive.segment_objects import SegmentObjects
 from raftlog.core.archive.segments import RemotePartition, SegmentState
 from raftlog.core.log.producers import ProducerStates
 from raftlog.errors import ObjectMissing, OffsetOutOfRange
@@ -58,10 +58,10 @@ def missing_object_taken_for_deleted() -> Any:
 
 @mutant("only the aborted transactions of the segment that is read are known", needs_tiering=True)
 def aborted_only_from_one_segment() -> Any:
-    async def wrong(self: RemoteFiles, source: Any) -> None:
+    async def wrong(self: SegmentObjects, source: Any) -> None:
         return
 
-    return mock.patch.object(RemoteFiles, "oldest_open", wrong)
+    return mock.patch.object(SegmentObjects, "oldest_open", wrong)
 
 
 @mutant("a replica that continues after the archive's records does not know their producers", needs_tiering=True)
@@ -90,10 +90,10 @@ def unfinished_uploads_stay() -> Any:
 
 @mutant("a new leader continues a copy without the last piece of its predecessor", needs_tiering=True)
 def copy_continued_with_a_gap() -> Any:
-    def wrong(right: Any, self: Copy, head: Any, listing: Any, *, is_foreign: bool) -> None:
+    def wrong(right: Any, self: PartitionBackup, head: Any, listing: Any, *, is_foreign: bool) -> None:
         right(self, replace(head, pieces=head.pieces[:-1]), listing, is_foreign=is_foreign)
 
-    return around(Copy, "_adopt", wrong)
+    return around(PartitionBackup, "_adopt", wrong)
 
 
 @mutant("brokers do not tell a restore which records were deleted", needs_tiering=True)

@@ -62,19 +62,19 @@ def simulate(seed: int) -> list[str]:
 
 
 async def _run(seed: int) -> list[str]:
-    chance = random.Random(f"pipelines {seed}")
+    rng = random.Random(f"pipelines {seed}")
     cluster = SimulatedCluster(nodes=3, voters=1, seed=seed, settings=SETTINGS)
     for node_id in cluster.node_ids:
-        cluster.clocks[node_id].skew_ms = chance.randint(0, 20_000)
+        cluster.clocks[node_id].skew_ms = rng.randint(0, 20_000)
     scene = Scene(cluster)  # type: ignore[arg-type]
     await scene.start(*cluster.node_ids)
     for topic in (topic for pipeline in PIPELINES for topic in pipeline.topics):
-        await Program(scene).create(topic, chance.choice((TIERED, COPIED)))
+        await Program(scene).create(topic, rng.choice((TIERED, COPIED)))
     async with asyncio.TaskGroup() as tasks:
         programs = [tasks.create_task(_feed(scene, pipeline)) for pipeline in PIPELINES]
         stages = (stage for pipeline in PIPELINES for stage in pipeline.stages)
-        programs += (tasks.create_task(_process(scene, stage, is_old=chance.random() < 0.5)) for stage in stages)
-        await _disturb(scene, chance)
+        programs += (tasks.create_task(_process(scene, stage, is_old=rng.random() < 0.5)) for stage in stages)
+        await _disturb(scene, rng)
         for program in programs:
             program.cancel()
     epochs = {name: topic.partitions[0].leader_epoch for name, topic in cluster.newest.topics.items()}
@@ -87,19 +87,19 @@ async def _run(seed: int) -> list[str]:
     return problems
 
 
-async def _disturb(scene: Scene, chance: random.Random) -> None:
+async def _disturb(scene: Scene, rng: random.Random) -> None:
     cluster = scene.cluster
-    await asyncio.sleep(WARM_S + chance.uniform(0, 3))
-    if chance.random() < 0.5:
-        node_id = chance.choice(cluster.node_ids[1:])
+    await asyncio.sleep(WARM_S + rng.uniform(0, 3))
+    if rng.random() < 0.5:
+        node_id = rng.choice(cluster.node_ids[1:])
         await cluster.kill(node_id)
-        await asyncio.sleep(chance.uniform(0, 2))
+        await asyncio.sleep(rng.uniform(0, 2))
         cluster.start(node_id)
-        await asyncio.sleep(chance.uniform(0, 6))
-    if chance.random() < 0.7:
-        place = chance.choice(("-mid-", "-out-", "-out-"))
+        await asyncio.sleep(rng.uniform(0, 6))
+    if rng.random() < 0.7:
+        place = rng.choice(("-mid-", "-out-", "-out-"))
         cluster.store.set_fault(StoreFault.HANGS, only=lambda _, key: place in key)
-    await asyncio.sleep(chance.uniform(0, 5))
+    await asyncio.sleep(rng.uniform(0, 5))
 
 
 async def _feed(scene: Scene, pipeline: Pipeline) -> None:

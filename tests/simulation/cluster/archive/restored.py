@@ -19,7 +19,7 @@ from raftlog.restore.report import Findings, findings_of
 from raftlog.restore.survey import Surveyor
 from raftlog.restore.topics import Selection, own_topic
 from raftlog.server.node import Node
-from raftlog.storage.archive.archived_cluster import mend_links, take_over
+from raftlog.storage.archive.archived_cluster import repair_links, take_over
 from raftlog.testing.simulation.cluster import SimulatedCluster
 from raftlog.testing.simulation.memory_store import MemoryStore
 from tests.simulation.cluster.archive.plans import SETTINGS
@@ -65,7 +65,7 @@ async def _write(cluster: RestoredCluster, selection: Selection, folder: Path, *
     environment = Environment(clock, random.Random(1), cluster.disks[1], cluster.network.view(1))
     claim = []
     if takes_over:
-        await mend_links(store)
+        await repair_links(store)
         link = await take_over(store, cluster_id=CLUSTER_ID, now_ms=clock.wall_ms(), random=environment.random)
         claim.append(link.first_record)
     survey = await Surveyor(store, folder, selection, settings, node_count=1, keeps_all=True, on_progress=lambda _: None).survey()

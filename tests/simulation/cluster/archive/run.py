@@ -64,7 +64,7 @@ class Rereader(CommittedConsumer):
             self.recorder = Recorder(asyncio.get_running_loop())
 
     async def fetch_from(self, port: int, *, rack: str = "") -> Fields:
-        self.partition_bytes_max = self.chance.choice((1, 300, 1 << 20))
+        self.partition_bytes_max = self.rng.choice((1, 300, 1 << 20))
         try:
             found = await super().fetch_from(port, rack=rack)
         except OutOfRange:
@@ -76,8 +76,8 @@ class Rereader(CommittedConsumer):
         return found
 
     async def after_poll(self) -> None:
-        if self.chance.random() < 0.15:
-            self._seek(self.chance.choice((0, self.chance.randint(0, self.position))))
+        if self.rng.random() < 0.15:
+            self._seek(self.rng.choice((0, self.rng.randint(0, self.position))))
 
     def _seek(self, offset: int) -> None:
         self.position = offset
@@ -97,8 +97,8 @@ class Trimmer(Client):
     async def run(self, tiers: TierWatch, topic: str, *, until_s: float) -> None:
         place = TopicPartition(topic, 0)
         while asyncio.get_running_loop().time() < until_s:
-            await asyncio.sleep(self.chance.uniform(0, 6))
-            tiers.deleted[place] = self.chance.randint(tiers.deleted[place], max(tiers.deleted[place], tiers.end_of(place)))
+            await asyncio.sleep(self.rng.uniform(0, 6))
+            tiers.deleted[place] = self.rng.randint(tiers.deleted[place], max(tiers.deleted[place], tiers.end_of(place)))
             await self._delete(place, tiers.deleted[place])
 
     async def _delete(self, place: TopicPartition, offset: int) -> bool:
@@ -123,8 +123,8 @@ class Switcher(Client):
 
     async def run(self, *, until_s: float) -> None:
         while asyncio.get_running_loop().time() < until_s:
-            await asyncio.sleep(self.chance.uniform(0, 6))
-            values = zip(("remote.storage.enable", "remote.log.copy.disable"), self.chance.choice(MODES), strict=True)
+            await asyncio.sleep(self.rng.uniform(0, 6))
+            values = zip(("remote.storage.enable", "remote.log.copy.disable"), self.rng.choice(MODES), strict=True)
             configs = [{"name": name, "value": value, "config_operation": 0} for name, value in values]
             with contextlib.suppress(Gone, PeerUnreachable):
                 await self.ask_anyone(

@@ -10,7 +10,7 @@ import random
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Final
 
-from raftlog.broker.archive.manager import Tiering
+from raftlog.broker.archive.manager import ArchiveManager
 from raftlog.errors import ErrorCode
 from raftlog.ids import TopicPartition
 from raftlog.network.peers import PeerUnreachable
@@ -64,8 +64,8 @@ class Scene(Client):
     def log(self, node_id: int = 0, partition: int = 0) -> Log:
         return self.cluster.nodes[node_id or self.leader(partition)].logs.get(TopicPartition(TOPIC, partition))
 
-    def tiering(self, node_id: int = 0) -> Tiering:
-        return self.cluster.nodes[node_id or self.leader()].broker.tiering
+    def archive_manager(self, node_id: int = 0) -> ArchiveManager:
+        return self.cluster.nodes[node_id or self.leader()].broker.archive_manager
 
     def segments(self) -> dict[bytes, dict[str, bytes]]:
         return segments_in(self.store.objects, TOPIC, 0)
@@ -84,7 +84,7 @@ class Scene(Client):
         await self.until(lambda: self.log(node_id, partition).log_start_offset == self.log(0, partition).log_end_offset)
 
     async def until_uploaded(self) -> None:
-        await self.until(lambda: [tier for tier in self.tiering().tiers if tier.copied_end == self.log().log_end_offset])
+        await self.until(lambda: [tier for tier in self.archive_manager().tiered_states if tier.copied_end == self.log().log_end_offset])
 
     # --- commands -----------------------------------------------------------------------------------------------------
 

@@ -14,7 +14,7 @@ from unittest import mock
 
 from raftlog.broker.archive import partition_backup as copying
 from raftlog.broker.archive.metadata_topic import MetadataTopic
-from raftlog.core.archive.backups import COPIES
+from raftlog.core.archive.backups import BACKUPS
 from raftlog.errors import StoreError
 from raftlog.ids import TopicPartition
 from raftlog.storage.log.log import Log
@@ -46,7 +46,7 @@ class Switching:
         self.story: list[str] = []
         self._scene = scene
         self._random = random.Random(seed)
-        self._failure_chance = self._random.choice((0, 0.3, 0.6))
+        self._failure_probability = self._random.choice((0, 0.3, 0.6))
         self._late: list[asyncio.Task[None]] = []
         self._context = contextvars.copy_context()  # That of the test, whose tasks no kill ends.
         self._failed = asyncio.Event()
@@ -83,7 +83,7 @@ class Switching:
             await self._step(self._random.choice(STEPS))
             await scene.write(self._random.randrange(5))
             await asyncio.sleep(self._random.choice((0.2, 1, 4)))
-        self._failure_chance = 0
+        self._failure_probability = 0
         scene.store.set_fault(None)
         await asyncio.gather(*self._late)
         await asyncio.sleep(SETTLED_S)
@@ -114,8 +114,8 @@ class Switching:
             await scene.start(node_id)
             await scene.until(lambda: scene.isr() == set(REPLICAS) and scene.leader() in REPLICAS)
         else:
-            prefix = self._random.choice((TOPIC, COPIES + TOPIC))
-            scene.store.set_fault(self._random.choice(STORE_FAULTS), chance=0.2, only=lambda _, key: key.startswith(prefix))
+            prefix = self._random.choice((TOPIC, BACKUPS + TOPIC))
+            scene.store.set_fault(self._random.choice(STORE_FAULTS), probability=0.2, only=lambda _, key: key.startswith(prefix))
 
     async def _flip(self) -> None:
         """Switch tiering off, and on again when an append has just failed. Then the leader may change while no upload works."""
@@ -137,9 +137,9 @@ class Switching:
         async def send(delay_s: float) -> None:
             await asyncio.sleep(delay_s)
             with contextlib.suppress(StoreError):
-                await right(self._scene.tiering(1).archive.topic, *arguments)
+                await right(self._scene.archive_manager(1).archive.topic, *arguments)
 
-        if self._random.random() >= self._failure_chance:
+        if self._random.random() >= self._failure_probability:
             return await right(topic, *arguments)
         if (delay_s := self._random.choice((None, 0, 2, 6))) is not None:
             self._late.append(self._scene.cluster.loop.create_task(send(delay_s), context=self._context.copy()))

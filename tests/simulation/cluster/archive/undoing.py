@@ -37,7 +37,7 @@ def simulate(seed: int) -> list[str]:
 
 
 async def _run(seed: int) -> list[str]:
-    chance = random.Random(f"undoing {seed}")
+    rng = random.Random(f"undoing {seed}")
     cluster = SimulatedCluster(nodes=1, voters=1, seed=seed, settings=SETTINGS | ONE_NODE | HISTORY)
     scene = Scene(cluster)  # type: ignore[arg-type]
     await scene.start(1)
@@ -47,15 +47,15 @@ async def _run(seed: int) -> list[str]:
     history = {}
     for _ in range(STEPS):
         for topic in TOPICS:
-            await _write(program, topic, chance)
-            await _make_mistake(program, topic, chance)
+            await _write(program, topic, rng)
+            await _make_mistake(program, topic, rng)
         await asyncio.sleep(SETTLE_S)
         history[cluster.clocks[1].wall_ms()] = await _held(program)
     await asyncio.sleep(3 * SETTLE_S)  # Whatever would be deleted too early is gone by now.
     await cluster.kill(1)
     problems = []
-    for time_ms in chance.sample(sorted(history), RESTORES):
-        selection = Selection(at=time_ms, downloads_all=chance.random() < 0.3)
+    for time_ms in rng.sample(sorted(history), RESTORES):
+        selection = Selection(at=time_ms, downloads_all=rng.random() < 0.3)
         restored, findings = await restore(cluster.store, selection, read_only=True)
         found = await _held(Program(restored))
         problems += findings.losses
@@ -64,24 +64,24 @@ async def _run(seed: int) -> list[str]:
     return problems
 
 
-async def _write(program: Program, topic: str, chance: random.Random) -> None:
-    for _ in range(chance.randint(0, 6)):
+async def _write(program: Program, topic: str, rng: random.Random) -> None:
+    for _ in range(rng.randint(0, 6)):
         value = (b"%d" % program.recorder.next_value()).ljust(200)
-        await program.write(topic, [(b"%d" % chance.randrange(5), None if chance.random() < 0.2 else value)])
+        await program.write(topic, [(b"%d" % rng.randrange(5), None if rng.random() < 0.2 else value)])
 
 
-async def _make_mistake(program: Program, topic: str, chance: random.Random) -> None:
-    scene, kind = program.scene, chance.choice(("purge", "purge", "retention", "delete", "tiering", "none"))
+async def _make_mistake(program: Program, topic: str, rng: random.Random) -> None:
+    scene, kind = program.scene, rng.choice(("purge", "purge", "retention", "delete", "tiering", "none"))
     if kind == "delete":
         await program.delete(topic)
         await program.create(topic, TOPICS[topic])
     elif kind == "purge" and topic != "table":
-        await program.purge(topic, chance.randint(await program.offset(topic, EARLIEST), await program.offset(topic, LATEST)))
+        await program.purge(topic, rng.randint(await program.offset(topic, EARLIEST), await program.offset(topic, LATEST)))
     elif kind == "retention" and topic != "table":
-        await scene.configure(TOPIC_CONFIGS, topic, retention_bytes=chance.choice((-1, 1000)))
+        await scene.configure(TOPIC_CONFIGS, topic, retention_bytes=rng.choice((-1, 1000)))
     elif kind == "tiering" and topic != "table":
-        await scene.configure(TOPIC_CONFIGS, topic, remote_storage_enable=chance.choice(("true", "false")), remote_log_delete_on_disable="true")
-    await program.commit(GROUP, topic, chance.randint(0, await program.offset(topic, LATEST)))
+        await scene.configure(TOPIC_CONFIGS, topic, remote_storage_enable=rng.choice(("true", "false")), remote_log_delete_on_disable="true")
+    await program.commit(GROUP, topic, rng.randint(0, await program.offset(topic, LATEST)))
 
 
 async def _held(program: Program) -> dict[str, Held]:

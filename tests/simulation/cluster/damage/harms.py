@@ -69,7 +69,7 @@ class Harm:
             inode.unreadable = self.positions
         inode.writes.clear()
         inode.durable = bytearray(inode.content)
-        inode.lent_bytes = min(inode.lent_bytes, start)
+        inode.zero_copy_bytes = min(inode.zero_copy_bytes, start)
         write_back(disk, path.rpartition("/")[0], only_names=True)
 
 
@@ -83,30 +83,30 @@ def write_back(disk: MemoryFiles, directory: str, *, only_names: bool = False) -
     disk.on_operation = hook
 
 
-def flip_in(batch: Batch, field: str, chance: random.Random) -> Harm:
+def flip_in(batch: Batch, field: str, rng: random.Random) -> Harm:
     places = FIELDS.get(field, range(HEADER_BYTES, len(batch.content))) or FIELDS["crc"]
-    place = places[-1] if chance.random() < LOW_BYTE_SHARE else chance.choice(places)
+    place = places[-1] if rng.random() < LOW_BYTE_SHARE else rng.choice(places)
     position = batch.position + place
-    return Harm(FLIP, range(position, position + 1), chance.randrange(8), field)
+    return Harm(FLIP, range(position, position + 1), rng.randrange(8), field)
 
 
-def of_segment(batches: list[Batch], chance: random.Random) -> Harm:
+def of_segment(batches: list[Batch], rng: random.Random) -> Harm:
     """Draw a harm for a segment with these batches."""
-    kind = chance.choice((*KINDS, FLIP, FLIP, FLIP))
-    batch = chance.choice((batches[0], batches[-1], chance.choice(batches), chance.choice(batches)))
+    kind = rng.choice((*KINDS, FLIP, FLIP, FLIP))
+    batch = rng.choice((batches[0], batches[-1], rng.choice(batches), rng.choice(batches)))
     if kind == FLIP:
-        return flip_in(batch, chance.choice(TARGETS), chance)
-    if kind == CUT and chance.random() < 0.5:
+        return flip_in(batch, rng.choice(TARGETS), rng)
+    if kind == CUT and rng.random() < 0.5:
         return Harm(CUT, range(batch.position, size_of(batches)))
-    return of_file(size_of(batches), chance, kind=kind)
+    return of_file(size_of(batches), rng, kind=kind)
 
 
-def of_file(size_bytes: int, chance: random.Random, *, kind: str = "") -> Harm:
+def of_file(size_bytes: int, rng: random.Random, *, kind: str = "") -> Harm:
     """Draw a harm for a file that is not empty."""
-    kind = kind or chance.choice((*KINDS, FLIP))
-    position = chance.randrange(size_bytes)
+    kind = kind or rng.choice((*KINDS, FLIP))
+    position = rng.randrange(size_bytes)
     if kind == FLIP:
-        return Harm(FLIP, range(position, position + 1), chance.randrange(8))
+        return Harm(FLIP, range(position, position + 1), rng.randrange(8))
     if kind == CUT:
         return Harm(CUT, range(position, size_bytes))
     if kind == MISSING:

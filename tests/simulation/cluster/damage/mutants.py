@@ -11,12 +11,12 @@ import msgspec
 from raftlog.broker.coordinators import standby
 from raftlog.broker.repair.epoch_starts import EpochStarts
 from raftlog.broker.repair.log_repair import LogRepair
-from raftlog.broker.repair.other_copies import OtherCopies
+from raftlog.broker.repair.other_copies import RepairSources
 from raftlog.broker.repair.scrubber import Scrubber
 from raftlog.broker.replication.disks import lost_segments
 from raftlog.core.log import checkpoint_text
 from raftlog.storage.damage import inspection
-from raftlog.storage.damage.mending import Mender
+from raftlog.storage.damage.mending import SegmentRepairer
 from raftlog.storage.damage.ranges import OFFSET_MAX, LogDamage
 from raftlog.storage.log.loading import Loader
 from raftlog.storage.log.log import Log
@@ -66,11 +66,11 @@ def damage_not_saved() -> Any:
 
 @mutant("a repair takes the batches of a replica with another leader epoch", own_run=scenes.DivergedSource.of_seed)
 def source_with_another_epoch() -> Any:
-    def wrong(right: Any, self: OtherCopies, node_id: int, found: Any) -> Any:
+    def wrong(right: Any, self: RepairSources, node_id: int, found: Any) -> Any:
         own_epoch = self._partition.log.epochs.epoch_at(found.next_offset - 1)
         return right(self, node_id, msgspec.structs.replace(found, last_epoch=own_epoch))
 
-    return around(OtherCopies, "_batches_of", wrong)
+    return around(RepairSources, "_batches_of", wrong)
 
 
 @mutant("records without a copy are given up without the operator", own_run=scenes.NoCopyLeft.of_seed)
@@ -96,7 +96,7 @@ def epoch_starts_not_confirmed() -> Any:
 
 @mutant("a bad block in a segment stops the start", own_run=scenes.BadBlocksAtAStart.of_seed)
 def bad_block_stops_the_start() -> Any:
-    return mock.patch.object(Mender, "read_error_of", _nothing)
+    return mock.patch.object(SegmentRepairer, "read_error_of", _nothing)
 
 
 @mutant("snapshots that a power loss has torn are reported as damage", own_run=scenes.TornSnapshots.of_seed)

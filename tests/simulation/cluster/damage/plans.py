@@ -32,19 +32,19 @@ AnyPlan = TypeVar("AnyPlan", bound=Plan)
 
 def with_scrubs(drawn: AnyPlan, *, damage: bool | None = None) -> AnyPlan:
     """Return the plan with frequent scrubs or none, and with damage. If `damage` is None, the seed decides."""
-    chance = random.Random(f"{drawn.seed} damage")
-    drawn = dataclasses.replace(drawn, scrub_ms=chance.choice(SCRUB_INTERVALS_MS))
-    is_drawn = chance.random() < DAMAGE_SHARE
+    rng = random.Random(f"{drawn.seed} damage")
+    drawn = dataclasses.replace(drawn, scrub_ms=rng.choice(SCRUB_INTERVALS_MS))
+    is_drawn = rng.random() < DAMAGE_SHARE
     if damage is False or (damage is None and not is_drawn):
         return drawn
 
     faults = list(drawn.faults)
     at_s = 1.0
-    while (at_s := at_s + chance.uniform(0, CALM_S_MAX)) < drawn.until_s:
-        [kind] = chance.choices(KINDS, WEIGHTS)
-        nodes = chance.sample(range(1, drawn.nodes + 1), 2 if kind == OF_TWO else 1)
-        for_s = chance.uniform(0, STOPPED_S_MAX)
-        faults.append(Fault(round(at_s, 3), kind, round(for_s, 3), tuple(nodes), round(chance.random(), 6)))
+    while (at_s := at_s + rng.uniform(0, CALM_S_MAX)) < drawn.until_s:
+        [kind] = rng.choices(KINDS, WEIGHTS)
+        nodes = rng.sample(range(1, drawn.nodes + 1), 2 if kind == OF_TWO else 1)
+        for_s = rng.uniform(0, STOPPED_S_MAX)
+        faults.append(Fault(round(at_s, 3), kind, round(for_s, 3), tuple(nodes), round(rng.random(), 6)))
     faults.sort(key=lambda fault: fault.at_s)
     # A node can't tell damage among its newest records from a torn write. So two replicas must have each record.
     return dataclasses.replace(drawn, faults=tuple(faults), damage=True, min_isr=2)

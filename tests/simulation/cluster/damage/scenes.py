@@ -64,7 +64,7 @@ class Scene(Run):
 
     async def _run_cluster(self, watch: Watch) -> None:
         cluster = self._cluster
-        self._chance = random.Random(f"{self._plan.seed} scene")
+        self._rng = random.Random(f"{self._plan.seed} scene")
         self._tempo.is_over = True
         await self._start(*cluster.node_ids)
         await self._create(TOPIC, self.configs | (COMPACTED if self.is_compacted else {}))
@@ -356,7 +356,7 @@ class BadBlocksAtAStart(Scene):
         await self._cluster.kill(THIRD)
         for path, inode in stored.files_of(self._cluster.disks[THIRD], EVENTS).items():
             if path.endswith((".log", ".timeindex")) and inode.content:
-                self._wounds.harm(THIRD, EVENTS, path, harms.of_file(len(inode.content), self._chance, kind=harms.UNREADABLE))
+                self._wounds.harm(THIRD, EVENTS, path, harms.of_file(len(inode.content), self._rng, kind=harms.UNREADABLE))
         await self._start(THIRD)
         await asyncio.sleep(CHECKPOINT_S)  # Retention looks at the time indexes.
 

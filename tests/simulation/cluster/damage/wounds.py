@@ -135,7 +135,7 @@ class Wounds:
 
     # --- faults -------------------------------------------------------------------------------------------------------
 
-    def strike(self, node_ids: Sequence[int], chance: random.Random) -> None:
+    def strike(self, node_ids: Sequence[int], rng: random.Random) -> None:
         """Damage some files of these nodes. Several nodes get damage in the same partitions."""
         topics = sorted(self._cluster.newest.topics.items())
         names = [
@@ -144,20 +144,20 @@ class Wounds:
             for number, partition in topic.partitions.items()
             if set(node_ids) <= set(partition.replicas)
         ]
-        for name in chance.choices(names, k=SEGMENTS_PER_FAULT) if names else ():
+        for name in rng.choices(names, k=SEGMENTS_PER_FAULT) if names else ():
             for node_id in node_ids:
-                self._strike_segment(node_id, name, chance)
+                self._strike_segment(node_id, name, rng)
         for _ in range(SIDE_FILES_PER_FAULT):
-            self._strike_side_file(node_ids[0], names, chance)
-        if chance.random() < CHECKPOINT_SHARE:
-            self._strike_checkpoint(node_ids[0], chance)
+            self._strike_side_file(node_ids[0], names, rng)
+        if rng.random() < CHECKPOINT_SHARE:
+            self._strike_checkpoint(node_ids[0], rng)
 
-    def _strike_segment(self, node_id: int, name: TopicPartition, chance: random.Random) -> None:
+    def _strike_segment(self, node_id: int, name: TopicPartition, rng: random.Random) -> None:
         segments = list(self.whole_segments(node_id, name))
         if not segments or self._lacks_proofs(node_id, name):
             return
-        path, batches = chance.choice(segments)
-        harm = harms.of_segment(batches, chance)
+        path, batches = rng.choice(segments)
+        harm = harms.of_segment(batches, rng)
         struck = [batch for batch in batches if harm.strikes(batch)]
         if harm.field == "leader epoch" and self._moves_unflushed_epoch(node_id, name, path, harm):
             return
@@ -217,8 +217,8 @@ class Wounds:
                 return True
         return False
 
-    def _strike_side_file(self, node_id: int, names: list[TopicPartition], chance: random.Random) -> None:
-        suffix = chance.choice(SIDE_FILES)
+    def _strike_side_file(self, node_id: int, names: list[TopicPartition], rng: random.Random) -> None:
+        suffix = rng.choice(SIDE_FILES)
         disk = self._cluster.disks[node_id]
         spared = {name for name in names if suffix in PROOFS and any(map(self._is_open, self.of(name, node_id)))}
         files = [
@@ -228,22 +228,22 @@ class Wounds:
             if path.endswith(suffix) and inode.content and name not in spared
         ]
         if files:
-            name, path = chance.choice(files)
-            self._strike_file(node_id, name, path, chance)
+            name, path = rng.choice(files)
+            self._strike_file(node_id, name, path, rng)
 
-    def _strike_checkpoint(self, node_id: int, chance: random.Random) -> None:
-        path = f"{chance.choice((f'/node-{node_id}', second_disk(node_id)))}/{chance.choice(CHECKPOINTS)}"
+    def _strike_checkpoint(self, node_id: int, rng: random.Random) -> None:
+        path = f"{rng.choice((f'/node-{node_id}', second_disk(node_id)))}/{rng.choice(CHECKPOINTS)}"
         if path not in self._cluster.disks[node_id]._names:
             path = f"/node-{node_id}/{stored.name_of(path)}"
         has_damage = any(wound.node_id == node_id and wound.batches and self.is_in_place(wound) for wound in self.all)
         if not has_damage:
-            self._strike_file(node_id, None, path, chance)
+            self._strike_file(node_id, None, path, rng)
 
-    def _strike_file(self, node_id: int, name: TopicPartition | None, path: str, chance: random.Random) -> None:
+    def _strike_file(self, node_id: int, name: TopicPartition | None, path: str, rng: random.Random) -> None:
         inode = self._cluster.disks[node_id]._names.get(path)
         if inode is None or not inode.content:
             return
-        harm = harms.of_file(len(inode.content), chance)
+        harm = harms.of_file(len(inode.content), rng)
         if self._is_possible(node_id, path, harm) and not self._hides_aborts(node_id, path, harm):
             self.harm(node_id, name, path, harm)
 

@@ -41,29 +41,29 @@ class Commands(Visitor):
         super().__init__(name, cluster)
         self._plan = plan
 
-    def draw(self, kind: str, machine: int, chance: random.Random) -> Command | None:
+    def draw(self, kind: str, machine: int, rng: random.Random) -> Command | None:
         """Return a command of this kind, or None if the plan has no use for it."""
         places = self.cluster.places()
-        place = chance.choice(list(places))
+        place = rng.choice(list(places))
         match kind:
             case "reassign":
-                target = chance.sample(range(1, self._plan.nodes + 1), 2 if place.topic == PAIRS else 3)
+                target = rng.sample(range(1, self._plan.nodes + 1), 2 if place.topic == PAIRS else 3)
                 return Command(lambda: self.reassign(place, target), lambda: self.reassign(place, None))
             case "move between disks":
-                host, (there, back) = self.cluster.machine_of(chance.choice(places[place].replicas)), chance.sample(MOUNTS, 2)
+                host, (there, back) = self.cluster.machine_of(rng.choice(places[place].replicas)), rng.sample(MOUNTS, 2)
                 return Command(lambda: self.move(place, host, there), lambda: self.move(place, host, back), host)
             case "elect preferred leaders":
                 return Command(lambda: self.elect(places, PREFERRED))
             case "elect uncleanly" if self._plan.consents:
                 return Command(self.consent)
             case "create a topic":
-                topic = OTHER_CASE if self._plan.ignores_case and chance.random() < 0.7 else chance.choice((SCRATCH, SCRATCH, ORDERS))
+                topic = OTHER_CASE if self._plan.ignores_case and rng.random() < 0.7 else rng.choice((SCRATCH, SCRATCH, ORDERS))
                 return Command(lambda: self.create(topic), None if topic == ORDERS else lambda: self.delete(topic))
             case "delete a topic":
                 topic = OTHER_CASE if OTHER_CASE in self.cluster.newest.topics else SCRATCH
                 return Command(lambda: self.delete(topic), lambda: self.create(topic))
             case "delete records":
-                offset = chance.randint(1, 30)
+                offset = rng.randint(1, 30)
                 return Command(lambda: self.delete_records(place, offset))
             case "unregister":
                 return Command(lambda: self._send(f"unregister {node_of(machine)}", ApiKey.UNREGISTER_BROKER, {"broker_id": node_of(machine)}))
@@ -124,9 +124,9 @@ class Commands(Visitor):
         return None
 
 
-async def carry_out(command: Command, chance: random.Random, interrupt: Callable[[int | None], Awaitable[None]]) -> None:
+async def carry_out(command: Command, rng: random.Random, interrupt: Callable[[int | None], Awaitable[None]]) -> None:
     """Give a command in one of the ways that people do. `interrupt` kills a machine, or the active controller, and starts it again."""
-    way = chance.choice(("once", "repeated", "cancelled", "cancelled and repeated", "interrupted", "interrupted and repeated"))
+    way = rng.choice(("once", "repeated", "cancelled", "cancelled and repeated", "interrupted", "interrupted and repeated"))
     steps: list[Step] = [command.give]
     if way.startswith("cancelled") and command.cancel is not None:
         steps.append(command.cancel)
@@ -137,5 +137,5 @@ async def carry_out(command: Command, chance: random.Random, interrupt: Callable
     begun = []
     for step in steps:  # The next step does not wait for a response.
         begun.append(asyncio.ensure_future(step()))
-        await asyncio.sleep(chance.choice((0.005, 0.02, 0.2, 2.0)) * chance.random())
+        await asyncio.sleep(rng.choice((0.005, 0.02, 0.2, 2.0)) * rng.random())
     await asyncio.gather(*begun)

@@ -76,10 +76,10 @@ class Operator(Nemesis):
             "all addresses change": self._change_addresses,
         }
         events |= {kind: self._command for kind, _, _ in COMMANDS}
-        self._acts |= {kind: partial(self._with_chance, event) for kind, event in events.items()}
+        self._acts |= {kind: partial(self._with_rng, event) for kind, event in events.items()}
         self._acts["power loss"] = self._lose_all_power  # At any time: the checker knows what that destroys.
 
-    async def _with_chance(self, event: Event, fault: Fault) -> None:
+    async def _with_rng(self, event: Event, fault: Fault) -> None:
         """Each event has its own random source, so that it stays the same when a failing run is reduced."""
         await event(fault, random.Random(f"{self._plan.seed} {fault.kind} {fault.at_s}"))
 
@@ -100,8 +100,8 @@ class Operator(Nemesis):
     def _may_lose_all(self, machine: int) -> bool:
         return not self._cluster.is_voter(machine) or not (self._is_metadata_at_risk or self._cluster.with_stale_metadata - {machine})
 
-    def _choose_disk(self, machine: int, chance: random.Random) -> str:
-        return chance.choice(MOUNTS if self._may_lose_all(machine) else MOUNTS[1:])
+    def _choose_disk(self, machine: int, rng: random.Random) -> str:
+        return rng.choice(MOUNTS if self._may_lose_all(machine) else MOUNTS[1:])
 
     @contextlib.asynccontextmanager
     async def _working_on(self, fault: Fault, *machines: int, mount: str | None = None) -> AsyncIterator[None]:
@@ -153,30 +153,30 @@ class Operator(Nemesis):
             return False
         return True
 
-    async def _stop(self, machine: int, chance: random.Random) -> None:
-        if chance.random() < 0.6 and self._cluster.is_ready(machine):
+    async def _stop(self, machine: int, rng: random.Random) -> None:
+        if rng.random() < 0.6 and self._cluster.is_ready(machine):
             await self._cluster.stop(machine)
         await self._cluster.kill(machine)
 
-    async def _stop_for_work(self, machine: int, chance: random.Random) -> None:
+    async def _stop_for_work(self, machine: int, rng: random.Random) -> None:
         """Stop a node. At times stop all others before it, so that it is the last leader. They start again a moment later."""
         others = [other for other in self._cluster.node_ids if other != machine and self._is_free(other)]
-        others = others if chance.random() < WHOLE_CLUSTER_SHARE else []
+        others = others if rng.random() < WHOLE_CLUSTER_SHARE else []
         self._held.update(others)
         for one in (*sorted(others, key=self._cluster.is_voter), machine):
-            await self._stop(one, chance)
+            await self._stop(one, rng)
         self._held.difference_update(others)
         for other in others:
-            self._cluster.loop.call_later(chance.uniform(0, 2), self._start, [other])
+            self._cluster.loop.call_later(rng.uniform(0, 2), self._start, [other])
 
-    async def _try_wrongly(self, fault: Fault, chance: random.Random, *machines: int) -> None:
+    async def _try_wrongly(self, fault: Fault, rng: random.Random, *machines: int) -> None:
         """Start nodes with something wrong, and stop them after a while if they run. The refusal needs no answer."""
         for machine in machines:
             self._cluster.may_end.add(machine)
             self._cluster.start(machine)
         await asyncio.sleep(fault.for_s)
         for machine in machines:
-            await self._stop(machine, chance)
+            await self._stop(machine, rng)
             self._cluster.may_end.discard(machine)
 
     def _put_in(self, machine: int, mount: str, disk: Disk) -> Disk:
@@ -188,69 +188,69 @@ class Operator(Nemesis):
 
     # --- disks --------------------------------------------------------------------------------------------------------
 
-    async def _miss_disk(self, fault: Fault, chance: random.Random) -> None:
+    async def _miss_disk(self, fault: Fault, rng: random.Random) -> None:
         """A disk is not mounted for one start."""
         cluster, machine = self._cluster, fault.nodes[0]
         if not self._is_free(machine):
             return
-        mount = chance.choice(MOUNTS)
+        mount = rng.choice(MOUNTS)
         async with self._working_on(fault, machine):
-            await self._stop_for_work(machine, chance)
+            await self._stop_for_work(machine, rng)
             cluster.note(f"{mount} of machine {machine} is not mounted")
             cluster.shelf[machine, mount] = cluster.disks[machine].exchange(mount, Disk())
-            await self._try_wrongly(fault, chance, machine)
+            await self._try_wrongly(fault, rng, machine)
             cluster.disks[machine].exchange(mount, cluster.shelf.pop((machine, mount)))
 
-    async def _drop_directory(self, fault: Fault, chance: random.Random) -> None:
+    async def _drop_directory(self, fault: Fault, rng: random.Random) -> None:
         """A directory is not in `log.dirs` for one start."""
         cluster, machine = self._cluster, fault.nodes[0]
         if not self._is_free(machine):
             return
-        dropped = self._choose_disk(machine, chance)
+        dropped = self._choose_disk(machine, rng)
         async with self._working_on(fault, machine, mount=dropped):
-            await self._stop_for_work(machine, chance)
+            await self._stop_for_work(machine, rng)
             cluster.note(f"{dropped} is not in log.dirs of machine {machine}")
             cluster.log_dirs[machine] = tuple(mount for mount in MOUNTS if mount != dropped)
-            await self._try_wrongly(fault, chance, machine)
+            await self._try_wrongly(fault, rng, machine)
             cluster.log_dirs[machine] = MOUNTS
             self._expect_stale_metadata(machine, is_moved=dropped == MOUNTS[0])
 
-    async def _swap_disk(self, fault: Fault, chance: random.Random) -> None:
+    async def _swap_disk(self, fault: Fault, rng: random.Random) -> None:
         """An empty disk takes the place of one. It may be accepted before the first start, and that may be interrupted."""
         machine = fault.nodes[0]
         if not self._is_free(machine):
             return
-        mount = self._choose_disk(machine, chance)
+        mount = self._choose_disk(machine, rng)
         async with self._working_on(fault, machine, mount=mount):
-            await self._stop_for_work(machine, chance)
+            await self._stop_for_work(machine, rng)
             self._put_in(machine, mount, Disk())
-            if chance.random() < 0.5:
-                self._accept_until_power_loss(machine, mount, chance)
+            if rng.random() < 0.5:
+                self._accept_until_power_loss(machine, mount, rng)
 
-    async def _accept_again(self, fault: Fault, chance: random.Random) -> None:
+    async def _accept_again(self, fault: Fault, rng: random.Random) -> None:
         """The command that accepts new disks is given although there are none."""
         machine = fault.nodes[0]
         if self._is_free(machine):
             async with self._working_on(fault, machine):
-                await self._stop_for_work(machine, chance)
-                self._accept_until_power_loss(machine, chance.choice(MOUNTS), chance)
+                await self._stop_for_work(machine, rng)
+                self._accept_until_power_loss(machine, rng.choice(MOUNTS), rng)
 
-    def _accept_until_power_loss(self, machine: int, mount: str, chance: random.Random) -> None:
-        with self._cluster.losing_power(machine, operations=chance.randint(1, ACCEPT_OPERATIONS_MAX)):
+    def _accept_until_power_loss(self, machine: int, mount: str, rng: random.Random) -> None:
+        with self._cluster.losing_power(machine, operations=rng.randint(1, ACCEPT_OPERATIONS_MAX)):
             for _ in range(2):
                 self._try(self._cluster.accept_disk, machine, mount)
 
-    async def _bring_old_disk_back(self, fault: Fault, chance: random.Random) -> None:
+    async def _bring_old_disk_back(self, fault: Fault, rng: random.Random) -> None:
         """An empty disk is accepted and used for a while. Then the old one is mounted in its place."""
         machine = fault.nodes[0]
         if not self._is_free(machine):
             return
-        mount = MOUNTS[1] if self._cluster.is_voter(machine) else chance.choice(MOUNTS)
+        mount = MOUNTS[1] if self._cluster.is_voter(machine) else rng.choice(MOUNTS)
         async with self._working_on(fault, machine):
-            await self._stop_for_work(machine, chance)
+            await self._stop_for_work(machine, rng)
             old = self._put_in(machine, mount, Disk())
             await self._use_for(fault.for_s, machine)
-            await self._stop_for_work(machine, chance)
+            await self._stop_for_work(machine, rng)
             self._put_in(machine, mount, old)
 
     async def _use_for(self, seconds: float, machine: int) -> None:
@@ -258,29 +258,29 @@ class Operator(Nemesis):
         self._held.add(machine)
         await asyncio.sleep(seconds)
 
-    async def _restore_disk(self, fault: Fault, chance: random.Random) -> None:
+    async def _restore_disk(self, fault: Fault, rng: random.Random) -> None:
         """Copies of disks, taken from the stopped or the running node, are put back some seconds later."""
         cluster, machine = self._cluster, fault.nodes[0]
         if not self._is_free(machine):
             return
-        mounts = MOUNTS[1:] if cluster.is_voter(machine) else chance.choice((MOUNTS, MOUNTS[:1], MOUNTS[1:]))
+        mounts = MOUNTS[1:] if cluster.is_voter(machine) else rng.choice((MOUNTS, MOUNTS[:1], MOUNTS[1:]))
         async with self._working_on(fault, machine):
-            if chance.random() < 0.5:
-                await self._stop(machine, chance)
+            if rng.random() < 0.5:
+                await self._stop(machine, rng)
             is_running = machine in cluster.running
             cluster.note(f"{' and '.join(mounts)} of machine {machine} copied{' while it runs' if is_running else ''}")
             copies = {mount: cluster.disks[machine].copy(mount) for mount in mounts}
             await self._use_for(fault.for_s, machine)
-            await self._stop_for_work(machine, chance)
+            await self._stop_for_work(machine, rng)
             for mount, copy in copies.items():
                 self._put_in(machine, mount, copy)
             cluster.losses.deceived.update(self._hosted_by(machine) if is_running else ())
 
-    async def _exchange_disks(self, fault: Fault, chance: random.Random) -> None:
+    async def _exchange_disks(self, fault: Fault, rng: random.Random) -> None:
         """Two disks are at each other's mount points for one start: those of one machine, or of two."""
         cluster, (machine, other) = self._cluster, fault.nodes
-        is_own = chance.random() < 0.5 and self._may_lose_all(machine)
-        ends = [(machine, mount) for mount in MOUNTS] if is_own else [(machine, chance.choice(MOUNTS)), (other, chance.choice(MOUNTS))]
+        is_own = rng.random() < 0.5 and self._may_lose_all(machine)
+        ends = [(machine, mount) for mount in MOUNTS] if is_own else [(machine, rng.choice(MOUNTS)), (other, rng.choice(MOUNTS))]
         machines = (machine,) if is_own else (machine, other)
         if not self._is_free(*machines):
             return
@@ -292,10 +292,10 @@ class Operator(Nemesis):
 
         async with self._working_on(fault, *machines, mount=MOUNTS[0] if is_own else None):
             for one in machines:
-                await self._stop(one, chance)
+                await self._stop(one, rng)
             exchange()
             cluster.owners |= {} if is_own else {ends[0]: other, ends[1]: machine}
-            await self._try_wrongly(fault, chance, *machines)
+            await self._try_wrongly(fault, rng, *machines)
             exchange()
             for end in ends:
                 cluster.owners.pop(end, None)
@@ -309,7 +309,7 @@ class Operator(Nemesis):
 
     # --- machines -----------------------------------------------------------------------------------------------------
 
-    async def _replace_hanging(self, fault: Fault, chance: random.Random) -> None:
+    async def _replace_hanging(self, fault: Fault, rng: random.Random) -> None:
         """A machine hangs and is replaced. Then it wakes up, its successor pauses for a moment, and a leader dies."""
         cluster, machine = self._cluster, fault.nodes[0]
         if not (self._is_free(machine) and cluster.is_ready(machine) and self._may_lose_all(machine)):
@@ -317,7 +317,7 @@ class Operator(Nemesis):
         async with self._working_on(fault, machine, mount=MOUNTS[0]):
             self._hanging.add(machine)
             wake = cluster.pause(machine)
-            await asyncio.sleep(FENCED_S * chance.uniform(0.5, 1.5))
+            await asyncio.sleep(FENCED_S * rng.uniform(0.5, 1.5))
             cluster.give_up(machine)
             successor = cluster.replace(machine)
         await until(lambda: all(node_of(machine) in state.isr for state in self._hosted_by(machine).values()), seconds_max=CATCH_UP_S_MAX)
@@ -329,36 +329,36 @@ class Operator(Nemesis):
             resume = cluster.pause(successor)
             await asyncio.sleep(UNNOTICED_PAUSE_S)
             cluster.loop.call_soon(resume)
-            await self._kill(replace(fault, kind="kill leader", nodes=(cluster.machine_of(chance.choice(leaders)),)))
+            await self._kill(replace(fault, kind="kill leader", nodes=(cluster.machine_of(rng.choice(leaders)),)))
 
     def _hosted_by(self, machine: int) -> dict[Place, Partition]:
         return {place: state for place, state in self._cluster.places().items() if node_of(machine) in state.replicas}
 
-    async def _start_twin(self, fault: Fault, chance: random.Random) -> None:
+    async def _start_twin(self, fault: Fault, rng: random.Random) -> None:
         """A second broker starts with the id of one that runs, with empty disks or with clones. It may get in while the first one pauses."""
         cluster = self._cluster
         brokers = [machine for machine in cluster.node_ids if not cluster.is_voter(machine) and self._is_free(machine)]
         if not brokers:
             return
-        machine = chance.choice(brokers)
+        machine = rng.choice(brokers)
         async with self._working_on(fault, machine):
             twin = cluster.add_machine(node_of(machine))
             cluster.twins.append(twin)
-            is_clone = chance.random() < 0.5
+            is_clone = rng.random() < 0.5
             for mount in MOUNTS if is_clone else ():
                 cluster.disks[twin].exchange(mount, cluster.disks[machine].copy(mount))
             cluster.may_end |= {machine, twin}
             cluster.start(twin)
-            if machine in cluster.running and chance.random() < 0.6:
+            if machine in cluster.running and rng.random() < 0.6:
                 resume = cluster.pause(machine)
                 await asyncio.sleep(FENCED_S + 1)
                 resume()
             await asyncio.sleep(fault.for_s)
-            await self._stop(twin, chance)
+            await self._stop(twin, rng)
             cluster.give_up(twin)
             cluster.losses.deceived.update(self._hosted_by(machine) if is_clone else ())
 
-    async def _stay_dead(self, fault: Fault, chance: random.Random) -> None:
+    async def _stay_dead(self, fault: Fault, rng: random.Random) -> None:
         """One machine loses power, or all do, and one never comes back. It is replaced only after all faults."""
         cluster, machine = self._cluster, fault.nodes[0]
         if self.dead is not None or not self._is_free(machine) or not self._may_lose_all(machine):
@@ -385,33 +385,33 @@ class Operator(Nemesis):
         if self.dead is not None:
             await self._bring_back(self._cluster.replace(self.dead))
 
-    async def _leave_stale_replica(self, fault: Fault, chance: random.Random) -> None:
+    async def _leave_stale_replica(self, fault: Fault, rng: random.Random) -> None:
         """A follower misses some records. When it is back, the replicas that have them are down. An impatient operator elects it."""
         cluster = self._cluster
         states = [state for place, state in cluster.places().items() if place.topic == PAIRS and len(state.isr) > 1]
-        state = chance.choice(states) if states else None
+        state = rng.choice(states) if states else None
         machines = [] if state is None else [cluster.machine_of(node_id) for node_id in sorted(state.isr, key=lambda one: one == state.leader)]
         if not machines or not self._is_free(*machines):
             return
         stale, *complete = machines
         async with self._working_on(fault, *machines):
-            await self._stop(stale, chance)
+            await self._stop(stale, rng)
             await asyncio.sleep(FENCED_S)
             for machine in complete:
-                await self._stop(machine, chance)
+                await self._stop(machine, rng)
             cluster.start(stale)
             await until(lambda: cluster.is_ready(stale), seconds_max=CATCH_UP_S_MAX)
             if self._plan.consents:
                 await Commands(cluster, self._plan, f"operator {fault.at_s}").consent()
             await asyncio.sleep(fault.for_s)
 
-    async def _change_addresses(self, fault: Fault, chance: random.Random) -> None:
+    async def _change_addresses(self, fault: Fault, rng: random.Random) -> None:
         """One broker starts on another port, or the whole cluster does, with its controllers."""
         is_all = fault.kind.startswith("all")
         machines = self._cluster.node_ids[:] if is_all else fault.nodes[:1]
         if self._is_free(*machines):
             async with self._working_on(fault, *machines):
-                await asyncio.gather(*(self._stop(machine, chance) for machine in machines))
+                await asyncio.gather(*(self._stop(machine, rng) for machine in machines))
                 for machine in machines:
                     self._cluster.change_address(machine, of_controller=is_all)
 
@@ -437,13 +437,13 @@ class Operator(Nemesis):
 
     # --- commands -----------------------------------------------------------------------------------------------------
 
-    async def _command(self, fault: Fault, chance: random.Random) -> None:
+    async def _command(self, fault: Fault, rng: random.Random) -> None:
         async def interrupt(machine: int | None) -> None:
             machine = machine or self._cluster.active_controller()
             if machine is not None:
                 await self._kill(replace(fault, kind="interrupted command", for_s=fault.for_s / 4, nodes=(machine,)))
 
-        command = Commands(self._cluster, self._plan, f"operator {fault.at_s}").draw(fault.kind, fault.nodes[0], chance)
+        command = Commands(self._cluster, self._plan, f"operator {fault.at_s}").draw(fault.kind, fault.nodes[0], rng)
         if command is not None:
             self._begin(fault)
-            await carry_out(command, chance, interrupt)
+            await carry_out(command, rng, interrupt)

@@ -56,16 +56,16 @@ class OperatorPlan(plans.Plan):
 
 def plan(seed: int, *, until_s: float = plans.FAULTS_UNTIL_S, windows: bool = False) -> OperatorPlan:
     """Return the plan for a seed."""
-    chance = random.Random(f"{seed} operator")
-    nodes, voters = chance.choice(SHAPES)
+    rng = random.Random(f"{seed} operator")
+    nodes, voters = rng.choice(SHAPES)
     durable, consents, ignores_case, has_faults = (
-        chance.random() < share for share in (DURABLE_SHARE, CONSENTS_SHARE, IGNORES_CASE_SHARE, FAULTS_SHARE)
+        rng.random() < share for share in (DURABLE_SHARE, CONSENTS_SHARE, IGNORES_CASE_SHARE, FAULTS_SHARE)
     )
     drawn = OperatorPlan(
-        seed, until_s, (), nodes, voters, (), disks=True, durable=durable, min_isr=chance.choice((1, 2)), consents=consents, ignores_case=ignores_case
+        seed, until_s, (), nodes, voters, (), disks=True, durable=durable, min_isr=rng.choice((1, 2)), consents=consents, ignores_case=ignores_case
     )
     names = list(range(1, nodes + 1))
-    faults = [fault for kinds in (EVENTS, COMMANDS, FAULTS)[: 2 + has_faults] for fault in draw_faults(chance, kinds, names, until_s=until_s)]
+    faults = [fault for kinds in (EVENTS, COMMANDS, FAULTS)[: 2 + has_faults] for fault in draw_faults(rng, kinds, names, until_s=until_s)]
     drawn = replace(drawn, windows=windows, ignores_case=ignores_case or windows)
     return replace(drawn, faults=tuple(sorted(faults, key=lambda fault: fault.at_s)))
 
@@ -73,7 +73,7 @@ def plan(seed: int, *, until_s: float = plans.FAULTS_UNTIL_S, windows: bool = Fa
 def only(kind: str, seed: int, **fields: object) -> OperatorPlan:
     """Return a short plan with one kind of event, and no other faults. `fields` override those of the seed's plan."""
     drawn = replace(plan(seed), **fields)
-    chance = random.Random(f"{seed} {kind}")
+    rng = random.Random(f"{seed} {kind}")
     names = list(range(1, drawn.nodes + 1))
-    faults = tuple(Fault(at_s, kind, 7.0, tuple(chance.sample(names, 2)), round(chance.random(), 6)) for at_s in (1.0, 13.0))
+    faults = tuple(Fault(at_s, kind, 7.0, tuple(rng.sample(names, 2)), round(rng.random(), 6)) for at_s in (1.0, 13.0))
     return replace(drawn, until_s=15.0, faults=faults)

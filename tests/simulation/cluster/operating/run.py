@@ -18,7 +18,7 @@ from raftlog.core.metadata.replay import apply_in_slices
 from raftlog.ids import DIRECTORY_LOST, DIRECTORY_UNASSIGNED, REMOTE_METADATA_TOPIC
 from raftlog.testing.simulation import virtual_time
 from tests.simulation.cluster import hangs, logged
-from tests.simulation.cluster.archive import plans as tiering
+from tests.simulation.cluster.archive import plans as archive_plans
 from tests.simulation.cluster.checkers import same_images
 from tests.simulation.cluster.operating.commands import ORDERS, PAIRS, UNCLEAN, Commands
 from tests.simulation.cluster.operating.events import Operator, until
@@ -49,7 +49,7 @@ DOUBTS: Final = frozenset(
 
 def simulate(seed: int, *, faults_until_s: float = FAULTS_UNTIL_S, windows: bool = False, is_tiered: bool = False) -> Outcome:
     drawn = plan(seed, until_s=faults_until_s, windows=windows)
-    return run_plan(tiering.tiered(drawn) if is_tiered else drawn)
+    return run_plan(archive_plans.tiered(drawn) if is_tiered else drawn)
 
 
 def run_plan(plan: OperatorPlan) -> Outcome:
@@ -76,7 +76,7 @@ class Run:
 
     async def run(self) -> None:
         settings = {"min.insync.replicas": str(self._plan.min_isr)} | (DURABLE if self._plan.durable else {})
-        settings |= {} if self._plan.local_bytes is None else tiering.SETTINGS
+        settings |= {} if self._plan.local_bytes is None else archive_plans.SETTINGS
         cluster = self._cluster = Machines(self._plan, settings)
         cluster.on_image = self._image_seen
         self._operator = Operator(cluster, self._plan)

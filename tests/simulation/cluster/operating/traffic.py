@@ -26,8 +26,8 @@ class Visitor(Client):
     """A client of machines. It keeps no history: the checker of losses gets what it needs."""
 
     def __init__(self, name: str, cluster: Machines) -> None:
-        chance = random.Random(f"{cluster.seed} {name}")
-        super().__init__(name, cluster.network.view(name), cluster.bootstrap_ports, Recorder(cluster.loop), chance, None)
+        rng = random.Random(f"{cluster.seed} {name}")
+        super().__init__(name, cluster.network.view(name), cluster.bootstrap_ports, Recorder(cluster.loop), rng, None)
         self.cluster = cluster
 
 
@@ -46,7 +46,7 @@ class Writer(Visitor):
     async def write(self) -> bool:
         """Send one batch. Return whether it was acknowledged."""
         place, losses = self._place, self.cluster.losses
-        values = [losses.new_value(place) for _ in range(self.chance.randint(1, BATCH_RECORDS_MAX))]
+        values = [losses.new_value(place) for _ in range(self.rng.randint(1, BATCH_RECORDS_MAX))]
         batch = encode_batch([Record(index, 1_700_000_000_000, None, value, PADDING) for index, value in enumerate(values)])
         topics = [{"topic_id": place.topic_id, "partition_data": [{"index": place.partition, "records": batch}]}]
         fields = {"transactional_id": None, "acks": -1, "timeout": PRODUCE_MS_MAX, "topic_data": topics}

@@ -12,11 +12,11 @@ from raftlog.config.loading import load
 from raftlog.config.topic import TopicConfig
 from raftlog.core.archive.catalog import Catalog
 from raftlog.core.archive.merging import Limits, merged_segment, next_step
-from raftlog.core.archive.segments import RemoteName, RemotePartition, RemoteSegment, SegmentState
+from raftlog.core.archive.segments import ArchiveName, RemotePartition, RemoteSegment, SegmentState
 from raftlog.slices import at_once
 
 NODE = {"node.id": "1", "process.roles": "broker", "controller.quorum.voters": "0@h:1"}
-NAME = RemoteName("orders", UUID(int=1), 0)
+NAME = ArchiveName("orders", UUID(int=1), 0)
 DAY_MS = 86_400_000
 UPLOAD_MS = 210_000  # Between two segments of a quiet partition.
 PER_DAY = DAY_MS // UPLOAD_MS
@@ -70,7 +70,7 @@ class Partition:
             if not step.sources:
                 return
             if step.merged is None:
-                merged = merged_segment(step.sources, chance=self._random.randbytes(16))
+                merged = merged_segment(step.sources, random_bytes=self._random.randbytes(16))
                 self.remote.add(merged, SegmentState.COPY_FINISHED)
                 self.merged_bytes += merged.size_bytes
             else:
@@ -148,7 +148,7 @@ def test_no_run_has_an_unusable_segment_or_a_gap() -> None:
 def test_a_merged_segment_has_each_epoch_with_its_first_offset() -> None:
     partition = Partition(limits_of())
     partition.upload(1002)
-    assert merged_segment(partition.remote.finished[998:], chance=bytes(16)).epochs == (
+    assert merged_segment(partition.remote.finished[998:], random_bytes=bytes(16)).epochs == (
         (0, 9980),
         (1, 10_000),
     )

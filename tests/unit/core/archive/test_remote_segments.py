@@ -11,7 +11,7 @@ from raftlog.core.archive import records
 from raftlog.core.archive.catalog import Catalog, Position
 from raftlog.core.archive.objects import Indexes, Manifest, encode_objects
 from raftlog.core.archive.retention import start_after_deletions, start_after_retention
-from raftlog.core.archive.segments import RemoteName, RemotePartition, RemoteSegment, SegmentState
+from raftlog.core.archive.segments import ArchiveName, RemotePartition, RemoteSegment, SegmentState
 from raftlog.core.archive.waiting import Waiting
 from raftlog.core.log.epochs import EpochCache
 from raftlog.protocol.batches import Record, encode_batch
@@ -19,7 +19,7 @@ from raftlog.slices import at_once
 from tests.seeds import seeds
 from tests.unit.storage.storage_helpers import config_of
 
-NAME = RemoteName("flights", uuid.UUID(int=7), 3)
+NAME = ArchiveName("flights", uuid.UUID(int=7), 3)
 END = 40
 RECORD_BYTES = 10
 each_seed = pytest.mark.parametrize("seed", seeds(20, short=5))
@@ -49,15 +49,15 @@ def holding(*segments: RemoteSegment) -> RemotePartition:
     return remote
 
 
-def random_segments(chance: random.Random) -> tuple[list[int], dict[RemoteSegment, list[int]]]:
+def random_segments(rng: random.Random) -> tuple[list[int], dict[RemoteSegment, list[int]]]:
     """Return a log's history, and segments that overlap, each with its own history. Some are from a history that was lost."""
-    history = sorted(2 * chance.randrange(5) for _ in range(END))
-    fork = chance.randrange(1, END)
+    history = sorted(2 * rng.randrange(5) for _ in range(END))
+    fork = rng.randrange(1, END)
     lost = history[:fork] + [history[fork - 1] + 1] * (END - fork)
     segments = {}
     for number in range(25):
-        start, own = chance.randrange(END) if number else 0, chance.choice((history, history, lost))
-        segments[segment_of(own, start, min(END, start + chance.randint(1, 12)), number)] = own
+        start, own = rng.randrange(END) if number else 0, rng.choice((history, history, lost))
+        segments[segment_of(own, start, min(END, start + rng.randint(1, 12)), number)] = own
     return history, segments
 
 
@@ -76,8 +76,8 @@ def test_an_offset_is_found_exactly_if_a_segment_has_it_in_the_same_epoch(seed: 
 
 @each_seed
 def test_the_retention_never_takes_what_it_should_keep(seed: int) -> None:
-    chance = random.Random(seed)
-    history, segments = random_segments(chance)
+    rng = random.Random(seed)
+    history, segments = random_segments(rng)
     parts = list(holding(*segments).parts_from(0, epochs_of(history), end_offset=END))
     local_bytes = (END - parts[-1].end_offset) * RECORD_BYTES
     for kept in range(END + 1):
@@ -102,11 +102,11 @@ def test_only_a_deletion_moves_the_start_over_a_gap() -> None:
 
 @each_seed
 def test_a_catalog_continues_from_any_snapshot_as_if_it_had_read_all(seed: int) -> None:
-    chance = random.Random(seed)
-    segments = list(random_segments(chance)[1])
+    rng = random.Random(seed)
+    segments = list(random_segments(rng)[1])
     whole, resumed, states = Catalog(NAME.topic_id), Catalog(NAME.topic_id), dict[bytes, int]()
     for number in range(200):
-        segment, state = chance.choice(segments), chance.choice(list(SegmentState))
+        segment, state = rng.choice(segments), rng.choice(list(SegmentState))
         before = states.get(segment.id)
         if state is SegmentState.COPY_STARTED:
             record = records.added(NAME, segment, broker_id=1, has_aborted=False)
@@ -157,11 +157,11 @@ def test_each_wrong_bit_of_a_manifest_is_noticed() -> None:
 
 @each_seed
 def test_records_never_seem_to_have_waited_less_than_they_have(seed: int) -> None:
-    chance, waiting, ends, archived = random.Random(seed), Waiting(-1), [0], 0
+    rng, waiting, ends, archived = random.Random(seed), Waiting(-1), [0], 0
     for now_ms in range(1, 300):
-        ends.append(ends[-1] + chance.randrange(3))
+        ends.append(ends[-1] + rng.randrange(3))
         waiting.note(ends[-1], now_ms=now_ms)
-        archived = chance.randint(archived, ends[-1]) if chance.random() < 0.02 else archived
+        archived = rng.randint(archived, ends[-1]) if rng.random() < 0.02 else archived
         assert waiting.since_ms(archived) <= max(time_ms for time_ms, end in enumerate(ends) if end <= archived)
     assert waiting.since_ms(ends[-1]) == now_ms
 

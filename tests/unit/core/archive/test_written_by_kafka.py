@@ -8,10 +8,10 @@ import pytest
 
 from raftlog.core.archive import records
 from raftlog.core.archive.objects import Manifest, key_of
-from raftlog.core.archive.segments import RemoteName, RemoteSegment, SegmentState
+from raftlog.core.archive.segments import ArchiveName, RemoteSegment, SegmentState
 
 TOPIC_ID = UUID("daaffcd8-fceb-4091-8248-4a09e0f3037d")
-NAME = RemoteName("orders", TOPIC_ID, 2)
+NAME = ArchiveName("orders", TOPIC_ID, 2)
 SEGMENT = RemoteSegment(bytes.fromhex("c1f74b0022e048119a773ef299bc8804"), 0, 103, 1022786, 1798329533101, 1798326544159, ((0, 0),))
 WITH_ABORTED = RemoteSegment(bytes.fromhex("50f0c72459da4c2e957898e76e515e0c"), 103, 206, 1022786, 1798329533203, 1798326544930, ((0, 103),))
 ADDED = (

@@ -48,7 +48,7 @@ def wanted(**changes: Any) -> dict[str, Any]:
 def ask(image: MetadataImage, key: int, **fields: Any) -> tuple[Fields, MetadataImage]:
     """Return the response and the next image."""
     request = decode_request(key, 3, memoryview(encode_request_body(key, 3, fields)))
-    decision = decide_create_acls(image, request, chance=random.Random(1)) if key == ApiKey.CREATE_ACLS else decide_delete_acls(image, request)
+    decision = decide_create_acls(image, request, rng=random.Random(1)) if key == ApiKey.CREATE_ACLS else decide_delete_acls(image, request)
     _, answer = decode_response(key, 3, encode_response(key, 3, 1, decision.reply))
     records = list(decision.records)
     after, delta = apply_batch(image, records, offset=image.offset + len(records), epoch=1)

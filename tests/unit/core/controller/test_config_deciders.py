@@ -262,7 +262,7 @@ def test_create_topics_returns_the_configs_and_their_sources() -> None:
     configs = (fields(name="flush.ms", value="9"), fields(name="unclean.leader.election.enable", value="TRUE"))
     request = fields(topics=(fields(**topic, configs=configs),), validate_only=True)
     static = load(overrides={**dict(NODE), "log.roll.hours": "1"})
-    (reply,) = at_once(decide_create_topics(image, request, settings=static, chance=random.Random(1))).reply["topics"]
+    (reply,) = at_once(decide_create_topics(image, request, settings=static, rng=random.Random(1))).reply["topics"]
     told = {entry["name"]: (entry["value"], entry["config_source"]) for entry in reply["configs"]}
     assert told["flush.ms"] == ("9", ConfigSource.TOPIC)
     assert told["unclean.leader.election.enable"] == ("TRUE", ConfigSource.TOPIC)

@@ -110,7 +110,7 @@ def image() -> MetadataImage:
 def create(image: MetadataImage, name: str, *, partitions: int = -1, factor: int = -1, assignments: Any = (), configs: Any = ()) -> Any:
     asked = fields(name=name, num_partitions=partitions, replication_factor=factor, assignments=assignments, configs=configs)
     request = fields(topics=(asked,), timeout=1, validate_only=False)
-    return at_once(decide_create_topics(image, request, settings=SETTINGS, chance=random.Random(1)))
+    return at_once(decide_create_topics(image, request, settings=SETTINGS, rng=random.Random(1)))
 
 
 class TestElections:
@@ -217,7 +217,7 @@ class TestBrokers:
         own = image.brokers[1].directories
         cordoned = applied(image, heartbeat(image, 1, cordoned_log_dirs=own).records)
         assert cordoned.brokers[1].cordoned == own and heartbeat(cordoned, 1, cordoned_log_dirs=own).records == []
-        assert all(1 not in replicas for replicas in at_once(place(cordoned, partitions=20, replication_factor=2, chance=random.Random(1))))
+        assert all(1 not in replicas for replicas in at_once(place(cordoned, partitions=20, replication_factor=2, rng=random.Random(1))))
         with pytest.raises(InvalidReplicaAssignment, match="broker 1, but all its log directories are cordoned"):
             check_assignment(cordoned, [1, 2])
         assert applied(cordoned, heartbeat(cordoned, 1, cordoned_log_dirs=()).records).brokers[1].takes_replicas
@@ -362,7 +362,7 @@ class TestTopics:
         assert refused.value.code is ErrorCode.topic_deletion_disabled
 
     def test_topic_ids_do_not_start_with_a_dash(self) -> None:
-        class Chance:
+        class Rng:
             def __init__(self) -> None:
                 self.values = [62 << 122 | 1 << 64, 5 << 122 | 1 << 64]
 
@@ -372,7 +372,7 @@ class TestTopics:
             def getrandbits(self, k: int, /) -> int:
                 return self.values.pop(0)
 
-        assert new_uuid(Chance()).int >> 122 == 5
+        assert new_uuid(Rng()).int >> 122 == 5
 
 
 def test_producer_ids_run_out(image: MetadataImage) -> None:

@@ -57,7 +57,7 @@ def test_a_cordoned_machine_is_not_reported_as_missing() -> None:
     for node_id in (5, 6):
         image = applied(image, heartbeat(image, node_id, cordoned_log_dirs=(directory(node_id),)).records)
     with pytest.raises(InvalidReplicationFactor, match="cordoned") as caught:
-        at_once(place(image, partitions=1, replication_factor=3, chance=random.Random(1)))
+        at_once(place(image, partitions=1, replication_factor=3, rng=random.Random(1)))
     assert "machine(s)" not in str(caught.value)
     with pytest.raises(InvalidReplicationFactor, match=r"only 3 machine\(s\)"):
-        at_once(place(image, partitions=1, replication_factor=4, chance=random.Random(1)))
+        at_once(place(image, partitions=1, replication_factor=4, rng=random.Random(1)))

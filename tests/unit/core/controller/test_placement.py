@@ -78,9 +78,9 @@ def test_placements_are_valid(racks: dict[int, str | None], factor: int, partiti
     image = cluster(racks, fenced=fenced)
     if factor > len(racks) or len(fenced) == len(racks):
         with pytest.raises(InvalidReplicationFactor):
-            at_once(place(image, partitions=partitions, replication_factor=factor, chance=random.Random(seed)))
+            at_once(place(image, partitions=partitions, replication_factor=factor, rng=random.Random(seed)))
         return
-    placements = at_once(place(image, partitions=partitions, replication_factor=factor, chance=random.Random(seed)))
+    placements = at_once(place(image, partitions=partitions, replication_factor=factor, rng=random.Random(seed)))
     assert len(placements) == partitions
     for replicas in placements:
         assert len(replicas) == len(set(replicas)) == factor
@@ -91,9 +91,9 @@ def test_placements_are_valid(racks: dict[int, str | None], factor: int, partiti
 
 @pytest.mark.parametrize("seed", range(20))
 def test_leaders_and_replicas_are_even(seed: int) -> None:
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     image = cluster({1: "a", 2: "a", 3: "b", 4: "b", 5: "c", 6: "c"})
-    placements = at_once(place(image, partitions=60, replication_factor=3, chance=chance))
+    placements = at_once(place(image, partitions=60, replication_factor=3, rng=rng))
     assert set(Counter(replicas[0] for replicas in placements).values()) == {10}
     assert set(Counter(node_id for replicas in placements for node_id in replicas).values()) == {30}
 
@@ -101,7 +101,7 @@ def test_leaders_and_replicas_are_even(seed: int) -> None:
 @pytest.mark.parametrize("seed", range(20))
 def test_the_partitions_of_a_dead_broker_get_different_leaders(seed: int) -> None:
     image = cluster(dict.fromkeys((1, 2, 3)))
-    placements = at_once(place(image, partitions=60, replication_factor=3, chance=random.Random(seed)))
+    placements = at_once(place(image, partitions=60, replication_factor=3, rng=random.Random(seed)))
     for dead in (1, 2, 3):
         heirs = Counter(replicas[1] for replicas in placements if replicas[0] == dead)
         assert set(heirs.values()) == {10}, heirs
@@ -109,9 +109,9 @@ def test_the_partitions_of_a_dead_broker_get_different_leaders(seed: int) -> Non
 
 def test_single_partitions_go_to_the_least_loaded_broker() -> None:
     image = cluster({1: "a", 2: "b", 3: "c"})
-    chance = random.Random(3)
+    rng = random.Random(3)
     for _ in range(9):
-        image = with_topic(image, at_once(place(image, partitions=1, replication_factor=2, chance=chance)))
+        image = with_topic(image, at_once(place(image, partitions=1, replication_factor=2, rng=rng)))
     assert {node_id: image.load(node_id).preferred for node_id in (1, 2, 3)} == {1: 3, 2: 3, 3: 3}
     replicas = [image.load(node_id).replicas for node_id in (1, 2, 3)]
     assert max(replicas) - min(replicas) <= 2, replicas
@@ -119,21 +119,21 @@ def test_single_partitions_go_to_the_least_loaded_broker() -> None:
 
 def test_a_new_broker_is_filled_first() -> None:
     image = with_topic(cluster(dict.fromkeys((1, 2, 3, 4))), [(1, 2), (2, 3), (3, 1)] * 4)
-    placements = at_once(place(image, partitions=4, replication_factor=1, chance=random.Random(0)))
+    placements = at_once(place(image, partitions=4, replication_factor=1, rng=random.Random(0)))
     assert placements[0] == (4,)
 
 
 def test_brokers_in_controlled_shutdown_get_no_replicas() -> None:
     image = cluster(dict.fromkeys((1, 2, 3)), leaving=(2,))
-    placements = at_once(place(image, partitions=6, replication_factor=2, chance=random.Random(0)))
+    placements = at_once(place(image, partitions=6, replication_factor=2, rng=random.Random(0)))
     assert {node_id for replicas in placements for node_id in replicas} == {1, 3}
     with pytest.raises(InvalidReplicationFactor, match="only 2 broker"):
-        at_once(place(image, partitions=1, replication_factor=3, chance=random.Random(0)))
+        at_once(place(image, partitions=1, replication_factor=3, rng=random.Random(0)))
 
 
 def test_all_fenced() -> None:
     with pytest.raises(InvalidReplicationFactor, match="All brokers are currently fenced"):
-        at_once(place(cluster({1: None}, fenced=(1,)), partitions=1, replication_factor=1, chance=random.Random(0)))
+        at_once(place(cluster({1: None}, fenced=(1,)), partitions=1, replication_factor=1, rng=random.Random(0)))
 
 
 def on_machines(*sizes: int, racks: int = 0, fenced: tuple[int, ...] = ()) -> MetadataImage:
@@ -144,11 +144,9 @@ def on_machines(*sizes: int, racks: int = 0, fenced: tuple[int, ...] = ()) -> Me
 
 
 @given(st.lists(st.integers(1, 4), min_size=1, max_size=5), st.integers(0, 3), st.integers(1, 5), st.randoms(use_true_random=True))
-def test_replicas_are_on_different_machines_and_in_as_many_racks_as_possible(
-    sizes: list[int], racks: int, factor: int, chance: random.Random
-) -> None:
+def test_replicas_are_on_different_machines_and_in_as_many_racks_as_possible(sizes: list[int], racks: int, factor: int, rng: random.Random) -> None:
     image, factor = on_machines(2, *sizes, racks=racks, fenced=(10,)), min(factor, len(sizes) + 1)
-    placed = at_once(place(image, partitions=30, replication_factor=factor, chance=chance))
+    placed = at_once(place(image, partitions=30, replication_factor=factor, rng=rng))
     for replicas in placed:
         assert len({node // 10 for node in replicas}) == len(replicas) == factor
         assert len({image.brokers[node].rack for node in replicas}) == min(factor, len({broker.rack for broker in image.brokers.values()}))
@@ -159,9 +157,9 @@ def test_replicas_are_on_different_machines_and_in_as_many_racks_as_possible(
 
 @pytest.mark.parametrize("sizes", [(4, 4, 4), (2, 2, 2, 2, 2), (3, 3, 2, 2, 1, 1)])
 def test_small_topics_together_are_even_on_machines(sizes: tuple[int, ...]) -> None:
-    image, chance = on_machines(*sizes), random.Random(1)
+    image, rng = on_machines(*sizes), random.Random(1)
     for _ in range(60):
-        image = with_topic(image, at_once(place(image, partitions=2, replication_factor=3, chance=chance)))
+        image = with_topic(image, at_once(place(image, partitions=2, replication_factor=3, rng=rng)))
     loads = [image.load(node) for node in image.brokers]
     assert {load.preferred for load in loads} == {120 // sum(sizes)}
     assert all(abs(load.replicas - 360 / sum(sizes)) <= 3 for load in loads)
@@ -169,7 +167,7 @@ def test_small_topics_together_are_even_on_machines(sizes: tuple[int, ...]) -> N
 
 def test_each_replica_needs_a_machine() -> None:
     with pytest.raises(InvalidReplicationFactor, match="on only 2 machine"):
-        at_once(place(on_machines(4, 4), partitions=1, replication_factor=3, chance=random.Random(1)))
+        at_once(place(on_machines(4, 4), partitions=1, replication_factor=3, rng=random.Random(1)))
     with pytest.raises(InvalidReplicaAssignment, match="brokers 10 and 11, which are both on the machine m1"):
         check_machines(on_machines(2, 2), (10, 20, 11))
 

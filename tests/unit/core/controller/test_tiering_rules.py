@@ -45,7 +45,7 @@ def cluster(*features_of_brokers):
 def create(image, name, configs):
     listed = [Fields(name=key, value=value) for key, value in configs.items()]
     topic = Fields(name=name, num_partitions=1, replication_factor=1, assignments=[], configs=listed)
-    decision = at_once(decide_create_topics(image, Fields(topics=[topic], validate_only=False), settings=SETTINGS, chance=random.Random(name)))
+    decision = at_once(decide_create_topics(image, Fields(topics=[topic], validate_only=False), settings=SETTINGS, rng=random.Random(name)))
     return applied(image, decision.records), decision.reply["topics"][0]["error_message"]
 
 

@@ -48,7 +48,7 @@ def creation(*renewers: Principal, lifetime_ms: int = -1) -> Any:
 
 
 def create(image: MetadataImage, asked: Any, context: tokens.TokenContext) -> tuple[MetadataImage, dict[str, Any]]:
-    decision = tokens.decide_create_token(image, asked, context, chance=random.Random(1))
+    decision = tokens.decide_create_token(image, asked, context, rng=random.Random(1))
     return apply(image, decision.records), decision.reply
 
 

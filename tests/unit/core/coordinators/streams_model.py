@@ -191,8 +191,8 @@ class World:
     """Random events from one seed. `check` after each, and `settle` at the end."""
 
     def __init__(self, seed: int) -> None:
-        self.chance = random.Random(seed)
-        self.partitions = self.chance.randint(1, 6)
+        self.rng = random.Random(seed)
+        self.partitions = self.rng.randint(1, 6)
         settings = dataclasses.replace(SETTINGS, group_streams_num_warmup_replicas=2 * (seed % 2), group_streams_acceptable_recovery_lag=0)
         self.bench = Bench(image_of(**{"in": self.partitions, "log": self.partitions}), settings)
         self.instances: list[Instance] = []
@@ -200,16 +200,14 @@ class World:
         self.numbers = count()
 
     def step(self) -> None:
-        event = self.chance.random()
+        event = self.rng.random()
         if event < 0.08 or not self.instances:
-            process = (
-                self.chance.choice([one.process_id for one in self.instances] or ["p"]) if self.chance.random() < 0.4 else f"p{next(self.numbers)}"
-            )
+            process = self.rng.choice([one.process_id for one in self.instances] or ["p"]) if self.rng.random() < 0.4 else f"p{next(self.numbers)}"
             if len(self.instances) < 6:
                 self.instances.append(Instance(f"m{next(self.numbers)}", process, self.topology))
         elif event < 0.13:
-            gone = self.instances.pop(self.chance.randrange(len(self.instances)))
-            if gone.epoch and self.chance.random() < 0.5:  # Else it has crashed, and its session must end.
+            gone = self.instances.pop(self.rng.randrange(len(self.instances)))
+            if gone.epoch and self.rng.random() < 0.5:  # Else it has crashed, and its session must end.
                 with contextlib.suppress(ApiError):
                     self.bench.beat(member_id=gone.member_id, member_epoch=-1)
         elif event < 0.16:
@@ -220,12 +218,12 @@ class World:
         elif event < 0.2:
             self.topology = replace(self.topology, epoch=self.topology.epoch + 1)
         elif event < 0.5:
-            instance = self.chance.choice(self.instances)
+            instance = self.rng.choice(self.instances)
             instance.work()
-            instance.restored = self.chance.choice([0, 100])
+            instance.restored = self.rng.choice([0, 100])
         else:
-            self.chance.choice(self.instances).beat(self.bench, loses_reply=self.chance.random() < 0.15)
-        self.bench.pass_time(self.chance.randint(1, 400))
+            self.rng.choice(self.instances).beat(self.bench, loses_reply=self.rng.random() < 0.15)
+        self.bench.pass_time(self.rng.randint(1, 400))
         self.check()
 
     def check(self) -> None:

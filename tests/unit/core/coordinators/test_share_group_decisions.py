@@ -313,14 +313,14 @@ def test_deleted_topics_are_forgotten(world: World) -> None:
 
 @pytest.mark.parametrize("seed", range(10))
 def test_a_new_coordinator_goes_on_with_any_group(seed: int) -> None:
-    chance, world = random.Random(seed), World()
+    rng, world = random.Random(seed), World()
     for number, name in enumerate("tuv", 1):
-        world.create(name, number, chance.randint(1, 4))
+        world.create(name, number, rng.randint(1, 4))
     for _ in range(80):
-        member_id = chance.choice("abc")
+        member_id = rng.choice("abc")
         known = world.shard.groups.get("g")
         epoch = known.members[member_id].current.epoch if isinstance(known, ShareGroup) and member_id in known.members else 0
-        step = chance.random()
+        step = rng.random()
         if step < 0.1 and epoch:
             world.beat(member_id, -1)
         elif step < 0.2:
@@ -333,7 +333,7 @@ def test_a_new_coordinator_goes_on_with_any_group(seed: int) -> None:
         elif epoch and step < 0.7:
             world.beat(member_id, epoch)
         else:
-            world.beat(member_id, epoch, *chance.sample("tuv", chance.randint(1, 3)))
+            world.beat(member_id, epoch, *rng.sample("tuv", rng.randint(1, 3)))
     world.refuses = lambda _: False
     for _ in range(3):
         for member_id, member in list(world.group.members.items()):

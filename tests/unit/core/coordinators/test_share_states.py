@@ -220,13 +220,13 @@ def test_the_state_of_a_deleted_topic_is_deleted() -> None:
 
 @pytest.mark.parametrize("seed", range(5))
 def test_records_below_the_oldest_snapshot_are_not_needed(seed: int) -> None:
-    chance, world = random.Random(seed), World()
+    rng, world = random.Random(seed), World()
     world.initialize()
     start_offset = 0
     for offset in range(60):
-        first = chance.randint(start_offset, offset)
-        start_offset = max(start_offset, chance.randint(0, offset) if chance.random() < 0.2 else 0)
-        world.write(StateBatch(first, offset, chance.choice((0, 2, 4)), chance.randint(1, 5)), start=start_offset, count=chance.randint(0, 3))
+        first = rng.randint(start_offset, offset)
+        start_offset = max(start_offset, rng.randint(0, offset) if rng.random() < 0.2 else 0)
+        world.write(StateBatch(first, offset, rng.choice((0, 2, 4)), rng.randint(1, 5)), start=start_offset, count=rng.randint(0, 3))
     expected, needed = world.read(), world.shard.first_needed_offset
     assert needed > 50, "after 5 updates there is a snapshot"
     world.reload(needed)

@@ -297,15 +297,15 @@ def test_an_application_moves_between_the_protocols_while_it_is_stopped():
 
 @pytest.mark.parametrize("seed", seeds(500, short=20))
 def test_standbys_even_out_the_load_while_members_come_and_go(seed: int) -> None:
-    chance = random.Random(seed)
-    standby_count = chance.randint(1, 2)
-    wanted = WantedTasks({"0": chance.randint(2, 8), "1": chance.randint(2, 8)}, frozenset("01"), standby_count)
+    rng = random.Random(seed)
+    standby_count = rng.randint(1, 2)
+    wanted = WantedTasks({"0": rng.randint(2, 8), "1": rng.randint(2, 8)}, frozenset("01"), standby_count)
     targets: dict[str, TaskSets] = {}
     for number in range(12):
-        if len(targets) > standby_count + 1 and chance.random() < 0.3:
-            del targets[chance.choice(sorted(targets))]
+        if len(targets) > standby_count + 1 and rng.random() < 0.3:
+            del targets[rng.choice(sorted(targets))]
         else:
-            targets[f"{chance.random()}-{number}"] = TaskSets()
+            targets[f"{rng.random()}-{number}"] = TaskSets()
         for _ in range(2):
             former = targets
             known = {member_id: AssignedMember(member_id, target.active, target.standby, {}) for member_id, target in targets.items()}

@@ -9,7 +9,7 @@ from typing import Any
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftlog.core.log.compaction import ENTRY_BYTES, KeyOffsets, Survival
+from raftlog.core.log.compaction import ENTRY_BYTES, CompactionFilter, KeyOffsets
 from raftlog.core.log.transactions import AbortedTransaction
 from raftlog.protocol.batches import HEADER_BYTES, BatchHeader, Record, build_batch, decode_batch, encode_batch, parse_header, verify
 from raftlog.protocol.compression import Compression
@@ -44,7 +44,7 @@ def learn(batches: Iterable[bytes], *, start_offset: int = 0, end_offset: int, s
 
 
 def clean(batches: list[bytes], keys: KeyOffsets, *, now_ms: int = 0, is_last: Callable[[BatchHeader], bool] = lambda _: False) -> list[bytes]:
-    survival = Survival(keys, is_last_of_producer=is_last, now_ms=now_ms, delete_retention_ms=RETENTION_MS)
+    survival = CompactionFilter(keys, is_last_of_producer=is_last, now_ms=now_ms, delete_retention_ms=RETENTION_MS)
     left = [run(survival.filter(parse_header(batch), batch, is_last=batch is batches[-1])) for batch in batches]
     return [batch for batch in left if batch is not None]
 
@@ -200,7 +200,7 @@ def test_a_marker_stays_until_its_transaction_is_gone_and_then_for_the_retention
         for batch in batches:
             run(keys.learn(parse_header(batch), batch))
         assert (keys.last_of(b"a"), keys.last_of(b"b"), keys.last_of(b"c")) == (4, -1, 7)
-        survival = Survival(keys, is_last_of_producer=is_last, now_ms=now_ms, delete_retention_ms=RETENTION_MS)
+        survival = CompactionFilter(keys, is_last_of_producer=is_last, now_ms=now_ms, delete_retention_ms=RETENTION_MS)
         survival.transactions.expect(aborted)
         left = [run(survival.filter(parse_header(batch), batch, is_last=False)) for batch in batches]
         batches, aborted = [batch for batch in left if batch is not None], survival.aborted
@@ -228,13 +228,13 @@ def test_slices_are_short() -> None:
     header: BatchHeader = parse_header(batch)
     keys = KeyOffsets(start_offset=0, size_bytes_max=1 << 20)
     assert len(list(keys.learn(header, batch))) == 3
-    survival = Survival(keys, is_last_of_producer=lambda _: False, now_ms=0, delete_retention_ms=0)
+    survival = CompactionFilter(keys, is_last_of_producer=lambda _: False, now_ms=0, delete_retention_ms=0)
     assert len(list(survival.filter(header, batch, is_last=True))) == 3
 
 
 def test_long_keys_are_distinguished() -> None:
-    chance = random.Random(4)
-    keys = [chance.randbytes(chance.choice((16, 17, 40))) for _ in range(50)]
+    rng = random.Random(4)
+    keys = [rng.randbytes(rng.choice((16, 17, 40))) for _ in range(50)]
     batches = [batch_of(place, (key, b"v")) for place, key in enumerate(keys)]
     found = learn(batches, end_offset=50)
     assert [found.last_of(key) for key in keys] == list(range(50))

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from raftlog.core.log.replay import same_key_batches
-from raftlog.core.log.replay.latest_per_key import RECORDS_PER_STEP, KeyedRecord, NewestRecords
+from raftlog.core.log.replay.latest_per_key import RECORDS_PER_STEP, KeyedRecord, LatestPerKey
 from raftlog.errors import CorruptMessage
 from raftlog.protocol.batches import NO_PRODUCER_ID, Compression, Record, decode_records, encode_batch
 from raftlog.protocol.control_records import ControlType, control_record_key
@@ -16,22 +16,22 @@ from raftlog.slices import at_once
 from tests.seeds import seeds
 
 
-def read(newest: NewestRecords, log: bytes) -> int:
+def read(newest: LatestPerKey, log: bytes) -> int:
     """Read a part of the log. Returns the number of pauses."""
     return sum(1 for _ in newest.read(log))
 
 
 @pytest.mark.parametrize("seed", seeds(50, short=10))
 def test_the_survivors_are_the_last_committed_record_of_each_key(seed: int) -> None:
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     log, offset = [], 0
     open_transactions: dict[int, list[KeyedRecord]] = {}
     committed: list[KeyedRecord] = []
     for _ in range(80):
-        producer_id = chance.choice((NO_PRODUCER_ID, NO_PRODUCER_ID, 1, 2, 3))
+        producer_id = rng.choice((NO_PRODUCER_ID, NO_PRODUCER_ID, 1, 2, 3))
         identity: Any = {"base_offset": offset, "producer_id": producer_id, "transactional": producer_id != NO_PRODUCER_ID}
-        if producer_id != NO_PRODUCER_ID and chance.random() < 0.4:
-            kind = chance.choice((ControlType.COMMIT, ControlType.ABORT))
+        if producer_id != NO_PRODUCER_ID and rng.random() < 0.4:
+            kind = rng.choice((ControlType.COMMIT, ControlType.ABORT))
             log.append(encode_batch([Record(0, 0, control_record_key(kind), b"")], control=True, **identity))
             ended = open_transactions.pop(producer_id, [])
             committed += ended if kind is ControlType.COMMIT else []
@@ -40,19 +40,19 @@ def test_the_survivors_are_the_last_committed_record_of_each_key(seed: int) -> N
         records = [
             Record(
                 0,
-                chance.choice((5, 10**12)),
-                bytes(chance.randrange(4) * (1, 90)[chance.random() < 0.3]),
-                chance.choice((None, b"", b"v" * 9, b"w" * 200)),
+                rng.choice((5, 10**12)),
+                bytes(rng.randrange(4) * (1, 90)[rng.random() < 0.3]),
+                rng.choice((None, b"", b"v" * 9, b"w" * 200)),
             )
-            for _ in range(chance.choice((1, 1, 1, 2, 100)))
+            for _ in range(rng.choice((1, 1, 1, 2, 100)))
         ]
-        log.append(encode_batch(records, compression=chance.choice((Compression.NONE, Compression.NONE, Compression.LZ4)), **identity))
+        log.append(encode_batch(records, compression=rng.choice((Compression.NONE, Compression.NONE, Compression.LZ4)), **identity))
         written = committed if producer_id == NO_PRODUCER_ID else open_transactions.setdefault(producer_id, [])
         written += [KeyedRecord(offset + index, record.key or b"", record.value, producer_id) for index, record in enumerate(records)]
-        offset += len(records) + chance.choice((0, 0, 7))  # Compaction leaves gaps.
+        offset += len(records) + rng.choice((0, 0, 7))  # Compaction leaves gaps.
 
-    newest = NewestRecords()
-    middle = chance.randrange(len(log))
+    newest = LatestPerKey()
+    middle = rng.randrange(len(log))
     pauses = read(newest, b"".join(log[:middle])) + read(newest, b"".join(log[middle:]))
     at_once(newest.finish())
 
@@ -68,17 +68,17 @@ def test_the_survivors_are_the_last_committed_record_of_each_key(seed: int) -> N
 @pytest.mark.parametrize("seed", seeds(50, short=10))
 def test_batches_that_repeat_keys_leave_the_same_records_in_the_same_order(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Keys and values have the same few sizes and bytes, so that batches of one length have their keys in different places."""
-    chance = random.Random(seed)
-    monkeypatch.setattr(same_key_batches, "LEARNED_BYTES_MAX", chance.choice((500, 2**20)))
+    rng = random.Random(seed)
+    monkeypatch.setattr(same_key_batches, "LEARNED_BYTES_MAX", rng.choice((500, 2**20)))
     words = [b"a", b"b", b"aa", b"ab", b"\x02a"]
-    kinds = [[(chance.choice(words), chance.randrange(3)) for _ in range(chance.randrange(1, 4))] for _ in range(25)]
-    newest, offset = NewestRecords(), 0
+    kinds = [[(rng.choice(words), rng.randrange(3)) for _ in range(rng.randrange(1, 4))] for _ in range(25)]
+    newest, offset = LatestPerKey(), 0
     last: dict[bytes, KeyedRecord] = {}
     for _ in range(20):
         part = b""
-        for kind in chance.choices(kinds, k=30):
-            records = [Record(0, 0, key, chance.randbytes(size) or chance.choice((None, b""))) for key, size in kind]
-            part += encode_batch(records, base_offset=offset, compression=Compression.LZ4 if chance.random() < 0.1 else Compression.NONE)
+        for kind in rng.choices(kinds, k=30):
+            records = [Record(0, 0, key, rng.randbytes(size) or rng.choice((None, b""))) for key, size in kind]
+            part += encode_batch(records, base_offset=offset, compression=Compression.LZ4 if rng.random() < 0.1 else Compression.NONE)
             for (key, _), record in zip(kind, records, strict=True):
                 last[key] = KeyedRecord(offset, key, record.value)
                 offset += 1
@@ -102,7 +102,7 @@ def test_a_run_of_repeats_ends_at_a_batch_that_differs(length: int, key: bytes, 
         encode_batch([Record(0, 0, one.key, one.value)], base_offset=one.offset, **(options if one.offset == length else {})) for one in records
     ]
     for end in (length + 1, len(records)):
-        newest = NewestRecords()
+        newest = LatestPerKey()
         read(newest, b"".join(batches[:end]))
         at_once(newest.finish())
         assert newest.end_offset == newest.seen_count == end
@@ -113,13 +113,13 @@ def test_a_run_of_repeats_ends_at_a_batch_that_differs(length: int, key: bytes, 
 def test_a_repeat_that_is_cut_short_is_refused(count: int) -> None:
     batch = encode_batch([Record(0, 0, b"key", b"value")])
     with pytest.raises(CorruptMessage):
-        read(NewestRecords(), batch * count + batch[:-1])
+        read(LatestPerKey(), batch * count + batch[:-1])
 
 
 def test_a_damaged_batch_is_refused_and_what_was_read_before_stays() -> None:
     batch = encode_batch([Record(0, 0, b"key", b"value")])
     for damaged in (batch[:-1], batch[:65] + b"\x7e" + batch[66:], batch[:61] + b"\x01" + batch[62:], batch[:8] + b"\xff" * 4 + batch[12:]):
-        newest = NewestRecords()
+        newest = LatestPerKey()
         with pytest.raises(CorruptMessage):
             read(newest, batch + damaged)
         assert list(newest.survivors()) == [KeyedRecord(0, b"key", b"value")]
@@ -130,7 +130,7 @@ def test_sizes_and_offsets_of_any_length_are_read() -> None:
     sizes = (0, 1, 50, 63, 64, 65, 8150, 8191, 8192, 8193, 20_000)
     records = [Record(0, 0, b"%d" % number, None) for number in range(8200)]
     records += [Record(0, 10 ** size.bit_length(), b"k" * size, b"v" * value_size) for size, value_size in zip(sizes, (0, *sizes), strict=False)]
-    newest = NewestRecords()
+    newest = LatestPerKey()
     read(newest, encode_batch(records))
     assert list(newest.survivors()) == [KeyedRecord(offset, record.key or b"", record.value) for offset, record in enumerate(records)]
 
@@ -138,8 +138,8 @@ def test_sizes_and_offsets_of_any_length_are_read() -> None:
 def test_a_record_with_too_long_a_value_or_a_key_of_negative_length_is_refused() -> None:
     keyless = encode_batch([Record(0, 0, None, b"value")])
     with pytest.raises(CorruptMessage):
-        read(NewestRecords(), keyless[:65] + b"\x03" + keyless[66:])
-    newest, batch = NewestRecords(), encode_batch([Record(0, 0, b"key", b"value")])
+        read(LatestPerKey(), keyless[:65] + b"\x03" + keyless[66:])
+    newest, batch = LatestPerKey(), encode_batch([Record(0, 0, b"key", b"value")])
     read(newest, batch[:69] + b"\x0c" + batch[70:])
     with pytest.raises(CorruptMessage):
         list(newest.survivors())

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raftlog.core.log.producers import PRODUCERS_PER_SLICE, EndMarker, ProducerStates
-from raftlog.core.log.unknown_producers import PRODUCERS_MAX, REQUESTS_IN_FLIGHT_MAX, Newcomers
+from raftlog.core.log.unknown_producers import PRODUCERS_MAX, REQUESTS_IN_FLIGHT_MAX, UnknownProducers
 from raftlog.errors import InvalidProducerEpoch, NotEnoughReplicas, OutOfOrderSequenceNumber
 from raftlog.protocol.batches import BatchHeader, Record, encode_batch, parse_header
 from raftlog.protocol.checksum import portable_extend
@@ -48,9 +48,11 @@ def test_sequences_follow_each_other() -> None:
         states.check(header(5))
 
 
-def is_sent_back(states: ProducerStates, newcomers: Newcomers, *batches: BatchHeader) -> bool:
+def is_sent_back(states: ProducerStates, unknown_producers: UnknownProducers, *batches: BatchHeader) -> bool:
     try:
-        states.check_all(batches, newcomers=newcomers) if len(batches) > 1 else states.check(batches[0], newcomers=newcomers)
+        states.check_all(batches, unknown_producers=unknown_producers) if len(batches) > 1 else states.check(
+            batches[0], unknown_producers=unknown_producers
+        )
     except NotEnoughReplicas:
         return True
     return False
@@ -58,55 +60,55 @@ def is_sent_back(states: ProducerStates, newcomers: Newcomers, *batches: BatchHe
 
 def test_a_forgotten_producer_goes_on_with_a_new_leader_after_it_has_repeated_its_batches() -> None:
     """It had five requests in flight. The leader does not know whether earlier ones will follow."""
-    states, newcomers = ProducerStates(), Newcomers()
-    assert all(is_sent_back(states, newcomers, header(sequence)) for sequence in range(10, 15))
+    states, unknown_producers = ProducerStates(), UnknownProducers()
+    assert all(is_sent_back(states, unknown_producers, header(sequence)) for sequence in range(10, 15))
     for sequence in range(10, 15):
-        assert not is_sent_back(states, newcomers, header(sequence))
+        assert not is_sent_back(states, unknown_producers, header(sequence))
         states.update(header(sequence), base_offset=sequence, now_ms=0)
-    assert is_sent_back(states, newcomers, header(5, producer=78), header(6, producer=78))
-    assert not is_sent_back(states, newcomers, header(5, producer=78), header(6, producer=78))
+    assert is_sent_back(states, unknown_producers, header(5, producer=78), header(6, producer=78))
+    assert not is_sent_back(states, unknown_producers, header(5, producer=78), header(6, producer=78))
 
 
 def test_batches_that_were_lost_with_the_old_leader_come_before_later_ones() -> None:
     """Otherwise they would be refused, which clients take for a sign that they had been written."""
-    states, newcomers = ProducerStates(), Newcomers()
-    assert is_sent_back(states, newcomers, header(2))
+    states, unknown_producers = ProducerStates(), UnknownProducers()
+    assert is_sent_back(states, unknown_producers, header(2))
     for sequence in range(3):
-        assert not is_sent_back(states, newcomers, header(sequence))
+        assert not is_sent_back(states, unknown_producers, header(sequence))
         states.update(header(sequence), base_offset=sequence, now_ms=0)
 
 
 @pytest.mark.parametrize(("epoch", "missing"), [(0, 1), (1, 0)])
 def test_a_new_leader_refuses_a_gap_only_when_the_producer_has_repeated_its_batches(epoch: int, missing: int) -> None:
     """After a refusal librdkafka raises its epoch, and the batches that the old leader has replicated exist twice."""
-    states, newcomers = ProducerStates(), Newcomers()
+    states, unknown_producers = ProducerStates(), UnknownProducers()
     appended(states, header(0), 0)
-    assert is_sent_back(states, newcomers, header(2, epoch=epoch))
-    assert not is_sent_back(states, newcomers, header(missing, epoch=epoch))
+    assert is_sent_back(states, unknown_producers, header(2, epoch=epoch))
+    assert not is_sent_back(states, unknown_producers, header(missing, epoch=epoch))
     with pytest.raises(OutOfOrderSequenceNumber):
-        states.check(header(2, epoch=epoch), newcomers=newcomers)
+        states.check(header(2, epoch=epoch), unknown_producers=unknown_producers)
 
 
 def test_a_closed_gap_does_not_count_against_the_next_one() -> None:
-    states, newcomers = ProducerStates(), Newcomers()
+    states, unknown_producers = ProducerStates(), UnknownProducers()
     for sequence in range(2 * REQUESTS_IN_FLIGHT_MAX):
         appended(states, header(sequence), sequence)
-        assert is_sent_back(states, newcomers, header(sequence + 2))
+        assert is_sent_back(states, unknown_producers, header(sequence + 2))
 
 
 def test_a_producer_that_gives_up_its_first_batches_is_not_refused_for_ever() -> None:
-    states, newcomers = ProducerStates(), Newcomers()
-    assert [is_sent_back(states, newcomers, header(sequence)) for sequence in range(10, 16)] == [True] * REQUESTS_IN_FLIGHT_MAX + [False]
+    states, unknown_producers = ProducerStates(), UnknownProducers()
+    assert [is_sent_back(states, unknown_producers, header(sequence)) for sequence in range(10, 16)] == [True] * REQUESTS_IN_FLIGHT_MAX + [False]
 
 
 def test_the_producers_that_a_new_leader_has_sent_back_are_bounded() -> None:
-    newcomers = Newcomers()
+    unknown_producers = UnknownProducers()
     for producer_id in range(PRODUCERS_MAX + 1):
         with pytest.raises(NotEnoughReplicas):
-            newcomers.check(producer_id, 0, 7)
-    newcomers.check(PRODUCERS_MAX, 0, 7)
+            unknown_producers.check(producer_id, 0, 7)
+    unknown_producers.check(PRODUCERS_MAX, 0, 7)
     with pytest.raises(NotEnoughReplicas):
-        newcomers.check(0, 0, 7)
+        unknown_producers.check(0, 0, 7)
 
 
 def test_sequences_wrap_around() -> None:

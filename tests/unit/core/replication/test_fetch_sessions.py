@@ -45,8 +45,8 @@ class Log:
 
 
 def sessions_of(slots: int) -> FetchSessions[Target]:
-    chance = random.Random(5)
-    return FetchSessions(slots, choose_id=lambda: chance.getrandbits(31))
+    rng = random.Random(5)
+    return FetchSessions(slots, choose_id=lambda: rng.getrandbits(31))
 
 
 def opened(
@@ -58,7 +58,7 @@ def opened(
 
 @pytest.mark.parametrize("seed", range(60))
 def test_checking_only_changed_partitions_gives_the_same_response_as_checking_all(seed: int) -> None:
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     logs = [Log() for _ in range(8)]
     sessions = sessions_of(1)
     session, _ = opened(sessions, 5)
@@ -66,11 +66,11 @@ def test_checking_only_changed_partitions_gives_the_same_response_as_checking_al
     told = {index: (-1, -1) for index in range(5)}  # The model: the high watermark and log start offset in the last response.
     asked = {index: Target(TOPIC, index) for index in range(5)}
     for step in range(200):
-        for index in chance.sample(range(8), chance.randrange(4)):
+        for index in rng.sample(range(8), rng.randrange(4)):
             log = logs[index]
-            choice = chance.random()
+            choice = rng.random()
             if choice < 0.6:
-                log.mark += chance.randrange(1, 4)
+                log.mark += rng.randrange(1, 4)
             elif choice < 0.8:
                 log.start = min(log.start + 1, log.mark)
             else:
@@ -78,8 +78,8 @@ def test_checking_only_changed_partitions_gives_the_same_response_as_checking_al
             place = session.partitions.get((TOPIC, index))
             if place is not None:
                 session.stale[place] = None
-        changed = [Target(TOPIC, index, chance.randrange(logs[index].mark + 1)) for index in chance.sample(range(8), chance.randrange(3))]
-        forgotten = [index for index in chance.sample(range(8), chance.randrange(2)) if len(asked) > 1]
+        changed = [Target(TOPIC, index, rng.randrange(logs[index].mark + 1)) for index in rng.sample(range(8), rng.randrange(3))]
+        forgotten = [index for index in rng.sample(range(8), rng.randrange(2)) if len(asked) > 1]
         session.update(changed, [(TOPIC, index) for index in forgotten])
         sessions.used(session, now_ms=step)
         for target in changed:

@@ -40,16 +40,16 @@ def test_a_rate_of_zero_blocks_and_a_new_rate_starts_again() -> None:
 
 @pytest.mark.parametrize("seed", range(50))
 def test_no_period_exceeds_the_rate(seed: int) -> None:
-    chance = random.Random(seed)
-    rate, size_max = chance.choice((10, 1000, 10**6)), chance.choice((1, 500, 10**5))
+    rng = random.Random(seed)
+    rate, size_max = rng.choice((10, 1000, 10**6)), rng.choice((1, 500, 10**5))
     throttle = Throttle(rate, now_ms=0)
     sent: list[tuple[int, int]] = []
     now_ms = 0
     for _ in range(300):
         pause_ms = throttle.pause_ms(now_ms=now_ms)
-        now_ms += pause_ms or chance.choice((0, 0, 1, 50, 2000))
+        now_ms += pause_ms or rng.choice((0, 0, 1, 50, 2000))
         if not throttle.pause_ms(now_ms=now_ms):
-            size = chance.randint(1, size_max)
+            size = rng.randint(1, size_max)
             throttle.record(size, now_ms=now_ms)
             sent.append((now_ms, size))
     for first in range(0, len(sent), 7):

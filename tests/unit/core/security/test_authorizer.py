@@ -142,36 +142,36 @@ def allowed_by_search(acls: list[AccessControlEntryRecord], user: str, host: str
 def test_random_acls_are_applied_as_if_each_was_looked_at() -> None:
     seed = SEED
     print("seed", seed)
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     names = ["a", "ab", "abc", "b", "bc", "*"]
     present: dict[uuid.UUID, AccessControlEntryRecord] = {}
     tested = Authorizer()
     for _ in range(300):
-        if present and chance.random() < 0.4:
-            changed = chance.choice(list(present))
+        if present and rng.random() < 0.4:
+            changed = rng.choice(list(present))
             del present[changed]
         else:
             new = acl(
-                chance.choice(names),
-                chance.choice([READ, WRITE, DESCRIBE, ALL]),
-                user=chance.choice(["User:alice", "User:bob", "User:*"]),
-                host=chance.choice(["*", HOST, "10.0.0.2"]),
-                pattern=chance.choice([PatternType.LITERAL, PatternType.PREFIXED]),
-                permission=chance.choice([Permission.ALLOW, Permission.ALLOW, Permission.DENY]),
-                kind=chance.choice([TOPIC, GROUP]),
+                rng.choice(names),
+                rng.choice([READ, WRITE, DESCRIBE, ALL]),
+                user=rng.choice(["User:alice", "User:bob", "User:*"]),
+                host=rng.choice(["*", HOST, "10.0.0.2"]),
+                pattern=rng.choice([PatternType.LITERAL, PatternType.PREFIXED]),
+                permission=rng.choice([Permission.ALLOW, Permission.ALLOW, Permission.DENY]),
+                kind=rng.choice([TOPIC, GROUP]),
             )
             changed = new.id
             present[changed] = new
         tested.follow(dict(present), [changed])
-        if chance.random() < 0.5:
+        if rng.random() < 0.5:
             tested.take_over(1)  # A decision does the rest.
             continue
         for _ in range(20):
             who, operation, kind, name = (
-                chance.choice([ALICE, BOB]),
-                chance.choice([READ, WRITE, DESCRIBE]),
-                chance.choice([TOPIC, GROUP]),
-                chance.choice(names),
+                rng.choice([ALICE, BOB]),
+                rng.choice([READ, WRITE, DESCRIBE]),
+                rng.choice([TOPIC, GROUP]),
+                rng.choice(names),
             )
             expected = allowed_by_search(list(present.values()), str(who), HOST, operation, kind, name)
             assert tested.allows(who, HOST, operation, kind, name) is expected, (who, operation, kind, name)

@@ -63,12 +63,12 @@ def test_a_changed_quota_counts_at_once_and_others_keep_their_balance() -> None:
 def test_a_client_that_waits_as_told_gets_its_rate() -> None:
     seed = SEED
     print("seed", seed)
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     bucket = limited({(ALICE,): 1000}, burst_s=2).of_client("alice", "", now_ms=0).produce
     assert bucket is not None
     now_ms = total = 0
     while now_ms < 100_000:
-        size = chance.randrange(1, 5000)
+        size = rng.randrange(1, 5000)
         bucket.take(size, now_ms=now_ms)
         total += size
         now_ms += bucket.wait_ms(now_ms=now_ms)

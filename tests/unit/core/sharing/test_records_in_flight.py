@@ -236,11 +236,11 @@ class Coordinator:
 @pytest.mark.parametrize("seed", seeds(300, short=60))
 def test_every_record_is_finished_once(seed: int) -> None:
     """Random members, failing writes and new leaders: no record is with two members, and none comes again when it is finished."""
-    chance = random.Random(seed)
-    rules = Rules(lock_ms=100, deliveries_max=chance.choice((2, 3, 5, 10)), locks_max=chance.choice((5, 20, 60)))
+    rng = random.Random(seed)
+    rules = Rules(lock_ms=100, deliveries_max=rng.choice((2, 3, 5, 10)), locks_max=rng.choice((5, 20, 60)))
     log, end = [], 0
     while end < 120:
-        first, count = end + (chance.random() < 0.2) * chance.randint(1, 5), chance.randint(1, 12)
+        first, count = end + (rng.random() < 0.2) * rng.randint(1, 5), rng.randint(1, 12)
         log.append((first, batch(first, count)))
         end = first + count
     coordinator, records, now_ms = Coordinator(), RecordsInFlight(0), 0
@@ -248,22 +248,22 @@ def test_every_record_is_finished_once(seed: int) -> None:
     finished: set[int] = set()
 
     def store(ranges: Iterable[tuple[int, int]]) -> bool:
-        if has_failed := chance.random() < 0.2:
+        if has_failed := rng.random() < 0.2:
             return False
         coordinator.store(records.snapshot(list(ranges)))
         return not has_failed
 
     for _ in range(3000):
-        now_ms += chance.randint(0, 20)
-        member = chance.choice("abc")
-        match chance.randrange(12):
+        now_ms += rng.randint(0, 20)
+        member = rng.choice("abc")
+        match rng.randrange(12):
             case 0 | 1 | 2 | 3:
                 if (offset := records.next_offset(rules)) is None:
                     continue
                 place = max((index for index, (first, _) in enumerate(log) if first <= offset), default=0)
                 read = b"".join(content for _, content in log[place : place + 3])
-                count_max = chance.randint(1, 30)
-                is_strict = chance.random() < 0.5
+                count_max = rng.randint(1, 30)
+                is_strict = rng.random() < 0.5
                 acquired = records.acquire(read, member, rules, offset=offset, now_ms=now_ms, count_max=count_max, is_strict=is_strict)
                 assert not is_strict or acquired.record_count <= count_max
                 for first, last, count in acquired.ranges:
@@ -274,8 +274,8 @@ def test_every_record_is_finished_once(seed: int) -> None:
                         held[offset] = (member, now_ms + rules.lock_ms)
             case 4 | 5 | 6 | 7 | 8:
                 own = sorted(offset for offset, (owner, until_ms) in held.items() if owner == member and until_ms > now_ms)
-                own = [offset for offset in own if chance.random() < 0.8]
-                kinds = {offset: chance.choice((ACCEPT, ACCEPT, ACCEPT, RELEASE, REJECT, RENEW)) for offset in own}
+                own = [offset for offset in own if rng.random() < 0.8]
+                kinds = {offset: rng.choice((ACCEPT, ACCEPT, ACCEPT, RELEASE, REJECT, RENEW)) for offset in own}
                 changed = records.acknowledge(member, [Acknowledged(offset, offset + 1, kinds[offset]) for offset in own], rules, now_ms=now_ms)
                 is_stored = store(changed)
                 records.stored(changed, has_failed=not is_stored)
@@ -287,7 +287,7 @@ def test_every_record_is_finished_once(seed: int) -> None:
                         finished |= {offset} if kind in (ACCEPT, REJECT) else set()
             case 9 | 10:
                 store(records.release(rules, now_ms=now_ms))
-            case 11 if chance.random() < 0.3:
+            case 11 if rng.random() < 0.3:
                 records = RecordsInFlight(coordinator.start, coordinator.batches())
                 held.clear()
         if records.start >= end:

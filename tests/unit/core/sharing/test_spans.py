@@ -12,14 +12,14 @@ from raftlog.core.sharing.spans import Spans
 
 @pytest.mark.parametrize("seed", range(40))
 def test_spans_are_like_one_value_for_each_offset(seed: int) -> None:
-    chance = random.Random(seed)
-    start = chance.randrange(100)
+    rng = random.Random(seed)
+    start = rng.randrange(100)
     spans: Spans[int] = Spans(start)
     model: dict[int, int] = {}
     end = start
     for _ in range(200):
-        first, stop, value = chance.randrange(start - 5, end + 8), chance.randrange(start - 5, end + 8), chance.randrange(3)
-        match chance.randrange(6):
+        first, stop, value = rng.randrange(start - 5, end + 8), rng.randrange(start - 5, end + 8), rng.randrange(3)
+        match rng.randrange(6):
             case 0 | 1:
                 spans.extend(stop, value)
                 model |= dict.fromkeys(range(end, stop), value)
@@ -30,11 +30,11 @@ def test_spans_are_like_one_value_for_each_offset(seed: int) -> None:
             case 3:
                 spans.change(first, stop, lambda old: (old + 1) % 3)
                 model |= {offset: (model[offset] + 1) % 3 for offset in range(first, stop) if offset in model}
-            case 4 if chance.random() < 0.3:
+            case 4 if rng.random() < 0.3:
                 spans.forget_before(first)
                 start = max(start, first)
                 end = max(end, start)
-            case 5 if chance.random() < 0.2:
+            case 5 if rng.random() < 0.2:
                 spans.forget_from(stop)
                 end = min(end, max(stop, start))
         model = {offset: value for offset, value in model.items() if start <= offset < end}
