@@ -4,17 +4,19 @@ from __future__ import annotations
 
 import os
 import sys
-from importlib import resources
+from pathlib import Path
 from typing import Annotated, Final
 
 import typer
 
+import raftlog
 from raftlog.client.errors import ClientError
 
 from ..command import CommandSession, command
 from ..terminal.output import print_list, print_text, terminal_width
 
-ELSEWHERE: Final = {"testing": "testing/README.md", "changelog": "CHANGELOG.md"}  # The pages that are not in the folder `docs`.
+# A page is known by the name of its file alone, so these names are unique in all folders.
+MANUAL: Final = Path(raftlog.__file__).with_name("docs")
 WIDTH_MAX: Final = 120  # Longer lines are hard to read.
 
 
@@ -24,8 +26,7 @@ def register(app: typer.Typer) -> None:
 
 def docs(session: CommandSession, page: Annotated[str | None, typer.Argument(help="The name of a page. Default: list the pages.")] = None) -> None:
     """Show the manual: a tutorial, guides, and references of commands, settings, metrics and Python names."""
-    pages = {path.name.removesuffix(".md"): path for path in (resources.files("raftlog") / "docs").iterdir() if path.name.endswith(".md")}
-    pages |= {name: resources.files("raftlog") / path for name, path in ELSEWHERE.items()}
+    pages = {path.stem: path for path in MANUAL.rglob("*.md")}
     if page is None:
         rows = [{"page": name, "title": _title(pages[name].read_text(encoding="utf-8"))} for name in sorted(pages)]
         print_list(("page", "title"), rows, as_json=session.as_json)

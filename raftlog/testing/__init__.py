@@ -5,7 +5,7 @@ from raftlog.testing import Cluster
 with Cluster(nodes=3) as cluster:
     producer = confluent_kafka.Producer({"bootstrap.servers": cluster.bootstrap_servers})
 
-`README.md` teaches the rest in ten examples.
+`raftlog docs testing` teaches the rest in ten examples.
 """
 
 from __future__ import annotations

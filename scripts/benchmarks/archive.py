@@ -71,7 +71,7 @@ def main() -> int:
     parser.add_argument("--gigabytes", type=positive(float), default=5.0, help="the size of the partition of replace (default 5)")
     parser.add_argument("--kafka", action="store_true", help="also measure upload and read of Apache Kafka with Aiven's plugin; needs java and mvn")
     form = parser.add_mutually_exclusive_group()
-    form.add_argument("--markdown", action="store_true", help="print the table for raftlog/docs/benchmarks.md")
+    form.add_argument("--markdown", action="store_true", help="print the table for raftlog/docs/reference/benchmarks.md")
     form.add_argument("--json", action="store_true", help="print all samples as JSON")
     options = parser.parse_args()
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # As Ctrl-C: the servers are stopped.

@@ -105,7 +105,7 @@ def write_page(paths: Sequence[Path], directory: Path = pages.DOCS) -> list[str]
         raise ClientError(f"the files have no results of {KafkaCluster.name}")
     if len(machines) > 1:
         raise ClientError(f"the results are from different machines: {'; '.join(sorted(machines))}")
-    page = directory / "benchmarks.md"
+    page = directory / "reference" / "benchmarks.md"
     text = page.read_text(encoding="utf-8")
     workloads = comparison_table.read(text) | {name: result.rows(KafkaCluster.name) for name, result in results.items()}
     text = comparison_table.written(text, workloads, other=KafkaCluster.name, machine=machines.pop())

@@ -129,7 +129,7 @@ def parse_workload(pairs: Sequence[str]) -> Workload:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="scripts/bench sizing", description="Fit and test the formula of raftlog/docs/sizing.md.")
+    parser = argparse.ArgumentParser(prog="scripts/bench sizing", description="Fit and test the formula of raftlog/docs/concepts/sizing.md.")
     parser.add_argument("--write", action="store_true", help="also write the tables into that page")
     parser.add_argument("--for", dest="wanted", nargs="+", metavar="NAME=VALUE", help="measure nothing, and work the formula out for this workload")
     options = parser.parse_args()

@@ -1,4 +1,4 @@
-"""The formula of raftlog/docs/sizing.md, from a workload to what its brokers use. The page quotes `Workload` and `counts`."""
+"""The formula of raftlog/docs/concepts/sizing.md, from a workload to what its brokers use. The page quotes `Workload` and `counts`."""
 
 from __future__ import annotations
 

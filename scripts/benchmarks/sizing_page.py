@@ -1,4 +1,4 @@
-"""The generated parts of raftlog/docs/sizing.md. `scripts/bench sizing` writes the measured ones. The examples follow from the page's costs."""
+"""The generated parts of raftlog/docs/concepts/sizing.md. `scripts/bench sizing` writes the measured ones. The examples follow from the page's costs."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from manual.markdown import between, code, joined, table
 from benchmarks.sizing_formula import BROKERS_MAX, BUSY_MAX, Costs, Measured, Workload, counts, errors, needs, with_enough_brokers
 from raftlog.text.display import counted
 
-PAGE: Final = Path(__file__).resolve().parents[2] / "raftlog" / "docs" / "sizing.md"
+PAGE: Final = Path(__file__).resolve().parents[2] / "raftlog" / "docs" / "concepts/sizing.md"
 ERROR_MAX: Final = 0.25
 RATE_SHARE_MIN: Final = 0.95
 FOREIGN_CORES_MAX: Final = 0.2

@@ -31,7 +31,7 @@ from matrix.kcat import Kcat  # noqa: E402
 from matrix.outcome import FAILS, WORKS, Cell, Failure, Skipped, attempt  # noqa: E402
 from matrix.programs import DEBEZIUM, FLINK, KAFKA, SOURCES, GoProgram, Java, KafkaJs  # noqa: E402
 
-PAGE: Final = ROOT / "raftlog" / "docs" / "clients.md"
+PAGE: Final = ROOT / "raftlog" / "docs" / "reference/clients.md"
 TOOLS: Final = "Kafka's own command-line tools"
 STATE: Final = "state restored from its changelog, windows, a join"
 KILLED: Final = "exactly once, while nodes and the program are killed"

@@ -17,7 +17,7 @@ from raftlog.server.apis import APIS
 from raftlog.server.dispatch.api import Api, Listeners
 
 DOCS: Final = Path(__file__).resolve().parents[2] / "raftlog" / "docs"
-PLOT: Final = "benchmarks.svg"
+PLOT: Final = "images/benchmarks.svg"
 MODES: Final = {UpdateMode.READ_ONLY: "", UpdateMode.PER_BROKER: "broker", UpdateMode.CLUSTER_WIDE: "all brokers"}
 
 
@@ -71,18 +71,18 @@ def apis() -> str:
 
 
 GENERATED: Final = {
-    "configuration.md": {
+    "reference/configuration.md": {
         "settings": lambda: settings(node.KEYS),
         "topics": topic_configs,
         "groups": lambda: configs(group.KEYS),
         "client-metrics": lambda: configs(client_metrics.KEYS),
         "ignored": lambda: "".join(f"`{name}`\n" for name in sorted(ignored.NAMES)),
     },
-    "compatibility.md": {"apis": apis},
-    "commands.md": {"overview": commands.overview, "common": commands.common_options, "commands": commands.sections},
-    "metrics.md": {"metrics": metrics.metrics, "alerts": metrics.alerts},
-    "python.md": {"library": python_names.library, "testing": python_names.test_kit},
-    "sizing.md": {"formula": sizing_page.formula, "examples": sizing_page.current_examples},
+    "reference/compatibility.md": {"apis": apis},
+    "reference/commands.md": {"overview": commands.overview, "common": commands.common_options, "commands": commands.sections},
+    "reference/metrics.md": {"metrics": metrics.metrics, "alerts": metrics.alerts},
+    "reference/python.md": {"library": python_names.library, "testing": python_names.test_kit},
+    "concepts/sizing.md": {"formula": sizing_page.formula, "examples": sizing_page.current_examples},
     PLOT: {},
 }
 
@@ -90,7 +90,7 @@ GENERATED: Final = {
 def current(name: str) -> str:
     """Return a page with its generated parts as they should be, or a plot."""
     if name == PLOT:
-        return comparison_plot.plot((DOCS / "benchmarks.md").read_text(encoding="utf-8"))
+        return comparison_plot.plot((DOCS / "reference/benchmarks.md").read_text(encoding="utf-8"))
     text = (DOCS / name).read_text(encoding="utf-8")
     for marker, generate in GENERATED[name].items():
         text = between(text, marker, generate())

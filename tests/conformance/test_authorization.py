@@ -1,4 +1,4 @@
-"""Every API, sent by clients with different permissions, gives the answers of Apache Kafka. `raftlog/docs/compatibility.md` has the differences."""
+"""Every API, sent by clients with different permissions, gives the answers of Apache Kafka. `raftlog/docs/reference/compatibility.md` has the differences."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ SETTINGS = {
 }
 PREFIX = "as "
 
-# The users of a case that get another answer than from Kafka. raftlog/docs/compatibility.md says why.
+# The users of a case that get another answer than from Kafka. raftlog/docs/reference/compatibility.md says why.
 DIFFERENCES = {
     "fetch-as-follower": {"needed"},
     "sync-group": {"none", "others"},

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-GUIDE = resources.files("raftlog.testing").joinpath("README.md").read_text(encoding="utf-8")
+GUIDE = resources.files("raftlog").joinpath("docs/guides/testing.md").read_text(encoding="utf-8")
 BLOCKS = re.findall(r"```python\n(# (\S+)\n.*?)```(?:\n\n```text\n(.*?)```)?", GUIDE, re.DOTALL)
 FILES = {name: content for content, name, _ in BLOCKS}
 OUTPUTS = {name: output for _, name, output in BLOCKS if output}  # Of the tests that are meant to fail.

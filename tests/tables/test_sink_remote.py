@@ -26,7 +26,7 @@ from tests.tables.lakes import Lake
 from tests.tables.rest_catalog import rest_catalog
 from tests.tables.sink_runs import before_commit, numbered
 
-PAGE = Path(raftlog.__file__).with_name("docs") / "sink.md"
+PAGE = Path(raftlog.__file__).with_name("docs") / "guides/sink.md"
 
 
 class Example(NamedTuple):

@@ -31,7 +31,7 @@ def failing(runs: int, kinds: Kinds) -> Comparison:
 
 def test_the_medians_reach_the_page_although_another_workload_fails(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(beside_kafka, "WORKLOADS", {"logins": failing, "tls": made_up})
-    page, saved = Path(shutil.copy(pages.DOCS / "benchmarks.md", tmp_path)), tmp_path / "saved.json"
+    page, saved = Path(shutil.copy(pages.DOCS / "reference/benchmarks.md", tmp_path)), tmp_path / "saved.json"
     before = comparison_table.read(page.read_text(encoding="utf-8"))
     assert beside_kafka.compare(["logins", "tls"], KINDS, runs=3, path=saved) == ["logins"]
     assert "logins" in write_page([saved], tmp_path)

@@ -52,7 +52,7 @@ def test_the_readme_and_the_command_list_every_page(capsys: pytest.CaptureFixtur
 
 def test_the_figures_of_the_readme_are_those_of_the_benchmarks() -> None:
     speed = (ROOT / "README.md").read_text(encoding="utf-8").partition("## Speed and limits")[2].partition("\n## ")[0]
-    measured = " ".join((pages.DOCS / "benchmarks.md").read_text(encoding="utf-8").replace("|", " ").split())
+    measured = " ".join((pages.DOCS / "reference/benchmarks.md").read_text(encoding="utf-8").replace("|", " ").split())
     rows = re.findall(r"^\| (\d+) \| (\d+) \| (.*) \| (.*) \|$", speed, re.MULTILINE)
     assert rows
     for connections, in_flight, ours, theirs in rows:
@@ -121,7 +121,7 @@ def test_python_and_json_are_valid(path: Path) -> None:
 
 
 def test_the_architecture_names_files_that_exist_and_quotes_the_source() -> None:
-    text = (pages.DOCS / "architecture.md").read_text(encoding="utf-8")
+    text = (pages.DOCS / "internals/architecture.md").read_text(encoding="utf-8")
     named = re.findall(r"`(\w+/[\w/.]*)`", text)
     assert [name for name in named if not (ROOT / "raftlog" / name).exists() and not (ROOT / name).exists()] == []
     source = "".join(path.read_text(encoding="utf-8") for path in (ROOT / "raftlog" / "server" / "apis").glob("*.py"))

@@ -33,7 +33,7 @@ def test_every_package_is_installed() -> None:
 
 
 def test_the_changelog_has_this_version() -> None:
-    assert f"\n## {PROJECT['project']['version']}\n" in (ROOT / "raftlog" / "CHANGELOG.md").read_text(encoding="utf-8")
+    assert f"\n## {PROJECT['project']['version']}\n" in (ROOT / "raftlog" / "docs/changelog.md").read_text(encoding="utf-8")
 
 
 def test_a_missing_package_is_named_with_the_way_to_install_it(monkeypatch: pytest.MonkeyPatch) -> None:

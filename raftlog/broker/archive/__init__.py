@@ -1,6 +1,6 @@
 """Tiered storage on a broker (KIP-405). Only a broker with `archive.url` imports this package.
 
-docs/archive-reference.md explains the terms: keeper, claim, moment, cut, copy, piece, head.
+docs/reference/archive-reference.md explains the terms: keeper, claim, moment, cut, copy, piece, head.
 
 manager.py          puts the parts together, and looks at each tiered partition regularly. Start here
 archive.py          what the parts share: the store, the claim, the catalog, the settings and the counters

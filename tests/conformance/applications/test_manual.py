@@ -141,12 +141,12 @@ def reader(tmp_path: Path) -> Iterator[Reader]:
 
 @pytest.mark.long
 def test_the_tutorial(reader: Reader) -> None:
-    reader.follow(page("raftlog/docs/tutorial.md"))
+    reader.follow(page("raftlog/docs/getting-started/tutorial.md"))
     assert len(set((reader.directory / "invoices.txt").read_text(encoding="utf-8").splitlines())) == 4
 
 
 def test_the_page_of_admin(reader: Reader) -> None:
-    reader.follow(page("raftlog/docs/admin.md"))
+    reader.follow(page("raftlog/docs/guides/admin.md"))
     program = (reader.directory / "orders.py").read_text(encoding="utf-8")
     assert len(program.splitlines()) <= 30
     assert re.findall(r"^ *(?:import|from) .*", program, re.MULTILINE) == ["import raftlog"]
@@ -199,28 +199,28 @@ def test_following_a_table(cluster: Cluster) -> None:
     send(cluster, "shop.public.items", json.dumps({"op": "c", "before": None, "after": {"id": 1}}))
     names: dict[str, Any] = {"print": enough}
     with pytest.raises(Enough) as printed:
-        run_example("raftlog/docs/clients.md", "shop.public.items", cluster, names)
+        run_example("raftlog/docs/reference/clients.md", "shop.public.items", cluster, names)
     names["consumer"].close()
     assert printed.value.args == ("c", None, "->", {"id": 1})
 
 
 def test_the_work_queue(cluster: Cluster) -> None:
     send(cluster, "jobs", "first job")
-    (commands,) = [text for language, text in blocks(page("raftlog/docs/clients.md")) if language == "sh"]
+    (commands,) = [text for language, text in blocks(page("raftlog/docs/reference/clients.md")) if language == "sh"]
     for command in commands.splitlines():
         assert run([*shlex.split(command)[1:], "-b", cluster.bootstrap_servers, "--timeout", str(WAIT_S)]) == 0
     with pytest.raises(Enough, match="first job"):
-        run_example("raftlog/docs/clients.md", "ShareConsumer", cluster, {"bill": enough})
+        run_example("raftlog/docs/reference/clients.md", "ShareConsumer", cluster, {"bill": enough})
 
 
 def test_the_producer_with_a_schema(cluster: Cluster) -> None:
-    run_example("raftlog/docs/registry.md", "AvroSerializer", cluster, {})
+    run_example("raftlog/docs/guides/registry.md", "AvroSerializer", cluster, {})
     assert [record.value[5:] for record in cluster.records("orders", count=1)] == [b"\x06tea"]
 
 
 @pytest.mark.long
 def test_the_producer_with_a_login(reader: Reader, monkeypatch: pytest.MonkeyPatch) -> None:
-    (example,) = [text for language, text in blocks(page("raftlog/docs/operations.md")) if language == "python"]
+    (example,) = [text for language, text in blocks(page("raftlog/docs/guides/operations.md")) if language == "python"]
     monkeypatch.chdir(reader.directory)
     names: dict[str, Any] = {}
     errors = []

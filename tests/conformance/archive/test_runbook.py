@@ -60,5 +60,5 @@ def operator(tmp_path: Path) -> Iterator[Operator]:
 
 @pytest.mark.long
 def test_the_runbook(operator: Operator) -> None:
-    operator.follow(page("raftlog/docs/backup.md"))
+    operator.follow(page("raftlog/docs/guides/backup.md"))
     assert operator.type("raftlog consume orders").split()[:100] == [str(number) for number in range(1, 101)]

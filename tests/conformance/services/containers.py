@@ -26,7 +26,7 @@ import yaml
 from tests.manual_pages import ROOT, blocks
 from tests.waiting import PATIENT, WAIT_S, eventually
 
-BLOCKS: Final = blocks((ROOT / "raftlog" / "docs" / "services.md").read_text(encoding="utf-8"))
+BLOCKS: Final = blocks((ROOT / "raftlog" / "docs" / "guides/services.md").read_text(encoding="utf-8"))
 (CONTAINERFILE,) = (text for language, text in BLOCKS if language == "dockerfile")
 COMPOSE_FILE, KUBERNETES_FILE = (text for language, text in BLOCKS if language == "yaml")
 IMAGE: Final = dict(line.split(" ", 1) for line in CONTAINERFILE.splitlines())
